@@ -118,6 +118,13 @@ def job_to_retry(profile: Profile) -> Case:
     return Case({"job_id": claim.job_id}, is_done=_has_status(profile, str(claim.job_id), "queued"))
 
 
+def job_with_failed_parent(profile: Profile) -> Case:
+    claim = _claim(profile)
+    [job_id] = profile.create([_make_job(profile, after=[claim.job_id])])
+    profile.client.fail(claim)
+    return Case({"job_id": job_id, "ignore_parents": True}, is_done=_has_status(profile, job_id, "queued"))
+
+
 def failed_job(profile: Profile) -> Case:
     claim = _claim(profile)
     profile.client.fail(claim, error=AttemptError("OSError", "the disk is full", profile.inputs.make_text()))

@@ -90,6 +90,12 @@ FEATURES = (
         tool("job_retry") | command("job retry {job_id}") | form(JOB, "/retry") | fcall("retry {job_id}"),
     ),
     Feature(
+        "retry a job without its parent",
+        "constant",
+        cases.job_with_failed_parent,
+        tool("job_retry") | command("job retry {job_id} --ignore-parents") | fcall("retry_ignoring_parents {job_id}"),
+    ),
+    Feature(
         "cancel a job",
         "constant",
         cases.job_to_cancel,

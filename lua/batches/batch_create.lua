@@ -60,8 +60,6 @@ local function create(ctx, batch_id, project, name)
     created_by = ctx.actor,
     created_at = ctx.now,
     changed_at = ctx.now,
-    sample_at = ctx.now,
-    baseline_at = ctx.now,
   })
   Batches.remember(ctx, batch_id, nil)
   batch = Batches.get(ctx, batch_id)

@@ -1,9 +1,11 @@
--- The redis-cli commands that read batches.
+-- The redis-cli commands that read, close and cancel batches.
+local Batches = require('engine.store.batches')
 local Calls = require('cli.calls')
 local Text = require('cli.text')
 
 local show = Calls.show
 local MAX_BATCHES = 20
+local MAX_OPEN = 10
 local COUNTS = { 'total', 'pending', 'completed', 'failed' }
 local BatchCommands = {}
 
@@ -54,6 +56,40 @@ function BatchCommands.list(ctx, input)
     show(ctx, fields.batch_id .. ' ' .. fields.name, table.concat(parts, ', '))
   end
   show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
+end
+
+-- Lists the oldest open batches, for `status`. Those are the likeliest to have been left open.
+function BatchCommands.show_open(ctx)
+  local key = Batches.listing_key(ctx, 'open', '*')
+  local count = redis.call('ZCARD', key)
+  show(ctx, 'open batches', count > 0 and count)
+  for _, batch_id in ipairs(redis.call('ZRANGE', key, 0, MAX_OPEN - 1)) do
+    local batch = Batches.get(ctx, batch_id)
+    if batch then
+      local text = batch.total .. ' total, last changed ' .. Text.relative_time(ctx, batch.changed_at)
+      show(ctx, '  ' .. batch_id .. ' ' .. (batch.name or ''), text)
+    end
+  end
+  show(ctx, '  not shown', count > MAX_OPEN and count - MAX_OPEN)
+end
+
+local function change(ctx, batch_id, action)
+  Calls.allow_writes(ctx)
+  local _, row = Calls.run(ctx, require('batches.batch_close'), 'operator', batch_id, action)
+  local fields = decode(row)
+  show(ctx, batch_id, action == 'close' and 'closed' or fields.cancelled and 'cancelled' or 'already completed')
+  show(ctx, 'status', fields.status)
+  show(ctx, 'pending', fields.pending)
+  show(ctx, 'stopping', fields.stopping ~= '0' and fields.stopping)
+  show(ctx, 'more', fields.clearing and 'no job of it starts now; the workers cancel the rest, or repeat this command')
+end
+
+function BatchCommands.close(ctx, input)
+  change(ctx, input.id, 'close')
+end
+
+function BatchCommands.cancel(ctx, input)
+  change(ctx, input.id, 'cancel')
 end
 
 return BatchCommands

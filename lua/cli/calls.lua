@@ -6,6 +6,7 @@ local HINTS = {
   JOB_NOT_FOUND = 'this profile has no job with that ID; give the full ID, not a prefix',
   BATCH_NOT_FOUND = 'this profile has no batch with that ID; find it with shampoo_batches',
   SCHEDULE_NOT_FOUND = 'the project has no such schedule, or it is damaged; see shampoo_schedules',
+  UNKNOWN_PRINCIPAL = 'this profile has no principal with that name',
   UNKNOWN_LANE = 'this profile has no lane with that ID; give the full ID, not a prefix',
   JOB_ALREADY_TERMINAL = 'the job has already finished',
   JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted',
@@ -13,7 +14,7 @@ local HINTS = {
   LEASE_EXPIRED = "the job's current claim has another fence; see who holds it with shampoo_job",
   PAUSED = 'run resume_profile first',
   UNIQUE_KEY_IN_USE = 'another job holds its unique key',
-  LIMIT_REACHED = 'too many kinds are limited or paused',
+  LIMIT_REACHED = 'too many kinds are limited or paused, or the principal has too many grants',
   JOB_NOT_DELAYED = 'the job is neither delayed nor retrying, and its group is not delayed',
   QUOTA_EXCEEDED = 'the project has no room for the job; wait, or raise max_jobs or max_bytes',
   MESSAGE_REFUSED = "the job's wait for this message has timed out",
@@ -22,6 +23,8 @@ local HINTS = {
   ['LIMIT_REACHED values_bytes'] = "the job's values are too large",
   ['QUOTA_EXCEEDED values'] = 'Redis has no memory left for the message',
 }
+-- Unlike a hint, these follow the details of the script's error.
+local ADVICE = { PARENT_FAILED = '; retry that parent first, or use shampoo_retry_ignoring_parents' }
 local Calls = {}
 
 function Calls.fail(message)
@@ -44,7 +47,7 @@ end
 function Calls.check(reply, code)
   if code then
     local hint = HINTS[reply.err] or HINTS[code]
-    Calls.fail(hint and code .. ' ' .. hint or reply.err)
+    Calls.fail(hint and code .. ' ' .. hint or reply.err .. (ADVICE[code] or ''))
   end
   return unpack(reply)
 end

@@ -1,5 +1,6 @@
--- The redis-cli commands that run, release or cancel a job, and that pause or resume work.
+-- The redis-cli commands that run, release or cancel a job, that pause or resume work, and that lift limits.
 local Calls = require('cli.calls')
+local RateLimits = require('engine.scheduling.rate_limits')
 local Stats = require('engine.views.stats')
 local Views = require('engine.views.views')
 
@@ -31,24 +32,60 @@ function Controls.cancel(ctx, input)
   end
 end
 
-local function set_kind(ctx, kind, state, paused)
+-- Changes a setting of a kind, and returns whether it was different. kind_set does the work that follows one page at a
+-- time. Run all the pages now, because a person might not repeat the command, and that work would then stay undone.
+local function set_kind(ctx, kind, field, value, per)
+  Calls.allow_writes(ctx)
   local script = require('manage.kind_set')
-  local cursor = change(ctx, kind, state, script, kind, 'paused', paused, '')
-  -- kind_set counts the kind's leases one page at a time. Run all the pages now, because a person might not repeat the
-  -- command, and the count would then stay wrong.
+  local effect, cursor = run(ctx, script, kind, field, value, '', per or '')
   while cursor ~= '' do
-    cursor = select(2, run(ctx, script, kind, 'paused', paused, cursor))
+    cursor = select(2, run(ctx, script, kind, field, value, cursor, per or ''))
   end
+  return effect ~= 'unchanged'
+end
+
+local function set_paused(ctx, kind, state, paused)
+  show(ctx, kind, set_kind(ctx, kind, 'paused', paused) and state or 'already ' .. state)
   local queues, more = Stats.queues(ctx, '', nil, kind)
   show(ctx, 'warning', not queues[1] and more == '' and 'there are no jobs of this kind')
 end
 
 function Controls.pause(ctx, input)
-  set_kind(ctx, input.kind, 'paused', '1')
+  set_paused(ctx, input.kind, 'paused', '1')
 end
 
 function Controls.resume(ctx, input)
-  set_kind(ctx, input.kind, 'running', '')
+  set_paused(ctx, input.kind, 'running', '')
+end
+
+-- The next two commands say what they have removed, so that a person can set it again afterwards.
+function Controls.remove_limit(ctx, input)
+  local limit = redis.call('HGET', ctx.prefix .. 'kind:' .. input.kind, 'limit')
+  set_kind(ctx, input.kind, 'limit', '')
+  show(ctx, input.kind, limit and 'removed the limit of ' .. limit or 'has no limit')
+end
+
+function Controls.remove_rate(ctx, input)
+  local rates = redis.call('HGET', ctx.prefix .. 'kind:' .. input.kind, 'rate')
+  local _, customer = RateLimits.parse(rates or '')
+  set_kind(ctx, input.kind, 'rate', '', 'kind')
+  if customer then
+    set_kind(ctx, input.kind, 'rate', '', customer.per)
+  end
+  show(ctx, input.kind, rates and 'removed the rate of ' .. rates or 'has no rate')
+end
+
+-- Returns the command that resumes a project, a principal or a holder.
+function Controls.resumer(target)
+  return function(ctx, input)
+    change(ctx, target .. ' ' .. input[target], 'running', require('manage.pause_set'), target, input[target], '')
+  end
+end
+
+function Controls.grant(ctx, input)
+  Calls.allow_writes(ctx)
+  local _, changed = run(ctx, require('registry.grant_add'), input.principal, input.project)
+  show(ctx, input.principal, changed == 1 and 'granted' or 'already granted')
 end
 
 function Controls.pause_profile(ctx, input)

@@ -30,13 +30,18 @@ local function describe(status)
   return DEPENDENT_STATUSES[status] or 'stays failed, ' .. status
 end
 
-function Retries.job(ctx, input)
+function Retries.job(ctx, input, ignore_parents)
   Calls.allow_writes(ctx)
-  local _, report = Calls.run(ctx, require('manage.job_requeue'), 'operator', input.id, '')
+  local script = require('manage.job_requeue')
+  local _, report = Calls.run(ctx, script, 'operator', input.id, '', '0', '', '', ignore_parents or '')
   show(ctx, input.id, 'requeued')
   for job_id, status in entries(report) do
     show(ctx, '  ' .. job_id, describe(status))
   end
+end
+
+function Retries.ignoring_parents(ctx, input)
+  Retries.job(ctx, input, 'ignore_parents')
 end
 
 -- Returns the state of a step, and the rest of its cursor, which must match `pattern`. In the state, `notes` lists the

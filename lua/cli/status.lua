@@ -1,10 +1,12 @@
 -- The redis-cli commands that say what the queues are doing, and why a job waits.
+local BatchCommands = require('cli.batches')
 local Calls = require('cli.calls')
 local Fleet = require('engine.views.fleet')
 local Heartbeats = require('lib.heartbeats')
 local Holders = require('engine.scheduling.holders')
 local Oldest = require('engine.views.oldest')
 local Queues = require('engine.store.queues')
+local Remedies = require('cli.remedies')
 local Text = require('cli.text')
 local Unserved = require('engine.views.unserved')
 local Views = require('engine.views.views')
@@ -113,6 +115,7 @@ function StatusCommands.status(ctx, input)
   if not input.cursor then
     show_paused_callers(ctx)
     show_workers(ctx)
+    BatchCommands.show_open(ctx)
   end
   for position, row in ipairs(rows) do
     local counts, limit, paused, stopped, rate = unpack(row)
@@ -145,21 +148,21 @@ function StatusCommands.status(ctx, input)
 end
 
 function StatusCommands.explain(ctx, input)
-  local _, _, reason, ends_at, others, ready_at, ahead, _, _, _, _, group_delay_end, unserved, are_paused, is_silent =
-    run(ctx, require('queries.job_explain'), 'operator', input.id)
+  local reply = { run(ctx, require('queries.job_explain'), 'operator', input.id) }
+  local _, _, reason, ends_at, others, ready_at, ahead = unpack(reply)
+  local group_delay_end, unserved, are_paused, is_silent, _, causes = unpack(reply, 12)
+  local reasons = { reason, unpack(others) }
   local job = Views.job(ctx, input.id)
   show(ctx, 'status', job.status)
-  show(ctx, 'reason', table.concat({ reason, unpack(others) }, ', '))
+  show(ctx, 'reason', table.concat(reasons, ', '))
+  Remedies.show(ctx, job, reasons, causes)
   show(ctx, 'waits for message', job.waiting_for)
   show_running(ctx, 'group held by', reason == 'group_full' and Oldest.running_in_group(ctx, job))
   show(ctx, 'warning', unserved > 0 and UNSERVED_WARNING)
   show(ctx, 'warning', are_paused == 1 and PAUSED_WARNING)
   show(ctx, 'warning', is_silent == 1 and SILENT_WARNING)
   show(ctx, 'ends', ends_at ~= '' and Text.relative_time(ctx, ends_at))
-  if group_delay_end ~= '' then
-    show(ctx, 'group delay ends', Text.relative_time(ctx, group_delay_end))
-    show(ctx, 'to end it now', 'shampoo job run-now, on a waiting job of the group')
-  end
+  show(ctx, 'group delay ends', group_delay_end ~= '' and Text.relative_time(ctx, group_delay_end))
   show(ctx, 'jobs ahead', ready_at ~= '' and ahead >= 0 and ahead)
 end
 

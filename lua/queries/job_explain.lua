@@ -7,6 +7,7 @@
 -- Cost:      O(log N), plus O(MAX_PRINCIPALS) for an operator. If the job's kind or group is at its limit, also reads
 --            a sample of its leases. If the job is claimable or claimed, also reads heartbeats (see fleet.lua).
 local Blockers = require('engine.views.blockers')
+local Causes = require('engine.views.causes')
 local Controls = require('engine.scheduling.controls')
 local Fleet = require('engine.views.fleet')
 local Groups = require('engine.scheduling.groups')
@@ -114,5 +115,6 @@ return Script.query(function(ctx, job_id, role)
     pause and 1 or 0,
     reason == 'leased' and Fleet.is_silent(ctx, job.owner, job.holder) and 1 or 0,
     customer_rate and customer_rate.text or '',
+    Causes.list(ctx, job, { reason or 'claimable', unpack(others) }),
   }
 end)

@@ -552,7 +552,8 @@ class BatchInfo(ToolReply):
         deleted_failures: How many of its failed jobs retention has deleted. If any, no retry can make it complete.
         cancelled: It was cancelled, and that has not been undone.
         clearing: The cancellation has not reached all its pending jobs yet. No claim starts those.
-        rate: How many of its jobs ended per second, in about the last minute, or in its whole life if it has ended.
+        rate: How many of its jobs the workers ended per second, in about the last minute of work, or in its whole life
+            if it has ended. Cancelled jobs do not count. It is 0 after a minute without progress.
         seconds_left: How long its pending jobs take at that rate. None if there is no estimate.
         created_by: The principal that created it.
         changed_at: When it last got a job or changed its status.
@@ -685,6 +686,7 @@ class JobExplainResult(ToolReply):
     """Whether the caller could claim a job, and why.
 
     Attributes:
+        causes: The parents, limits and pauses behind the reasons, by name; at most five for each reason.
         until: When the reason stops applying, if waiting is enough.
         group_delayed_until: When the delay of the job's group ends, whatever the reason. Empty if there is none.
         since: When the job became due.
@@ -713,3 +715,4 @@ class JobExplainResult(ToolReply):
     deferred: bool
     now: str
     unserved: bool = False
+    causes: list[str] = []

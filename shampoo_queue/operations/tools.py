@@ -87,13 +87,10 @@ class _Retry(ToolScript[JobRetryResult]):
     follows_up = True
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return (
-            _AS_PRINCIPAL,
-            encode_id(arguments["job_id"]),
-            "",
-            "0",
-            "from_start" if arguments.get("from_start") else "",
+        options = retries.RetryOptions(
+            from_start=bool(arguments.get("from_start")), ignore_parents=bool(arguments.get("ignore_parents"))
         )
+        return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), "", "0", *options.encode())
 
     def follow_up(self, caller: Caller, reply: Reply) -> Operation[None]:
         reply[1] = yield from retries.revive_rest(partial(caller.run_script, "job_revive", _AS_PRINCIPAL), reply[1])
@@ -154,19 +151,23 @@ def cancel(caller: Caller, job_id: str, *, reason: str = "cancelled") -> Operati
     yield from CANCEL.run(caller, {"job_id": job_id, "reason": reason})
 
 
-def retry(caller: Caller, job_id: str, *, from_start: bool = False) -> Operation[JobRetryResult]:
+def retry(
+    caller: Caller, job_id: str, *, from_start: bool = False, ignore_parents: bool = False
+) -> Operation[JobRetryResult]:
     """Queue a failed, cancelled or exhausted job again, with all its attempts. Rights are as for `cancel`.
 
     The dependents that failed only because of it come back too. With `from_start`, the job loses its saved
-    values, steps and messages.
+    values, steps and messages. With `ignore_parents`, it runs although some of its parents have failed: those move from
+    its `after` to its `after_any`.
 
     Raises:
         JobNotRetryable: The job is neither failed nor exhausted.
-        ParentFailed: A parent that the job needs has failed, and must be retried first.
+        ParentFailed: A parent that the job needs has failed, and must be retried first or ignored.
         QuotaExceeded: The job has failed, and its project has no room for another unfinished job.
         UniqueKeyInUse: Another unfinished job now has its unique key.
     """
-    return RETRY.run(caller, {"job_id": job_id, "from_start": from_start or None})
+    options = {"from_start": from_start or None, "ignore_parents": ignore_parents or None}
+    return RETRY.run(caller, {"job_id": job_id, **options})
 
 
 def quorum_open(

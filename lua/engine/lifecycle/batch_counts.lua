@@ -1,12 +1,13 @@
 -- Counts the jobs of a batch (see batches.lua) in the script that changes them, and derives the batch's status.
 local Batches = require('engine.store.batches')
 local Dependencies = require('engine.store.dependencies')
+local NUMBER = require('lib.codec').NUMBER
 local Records = require('engine.store.records')
 local ResultWaiters = require('engine.scheduling.result_waiters')
 
 local call = redis.call
 local unpack = unpack
-local SAMPLE_MS = 30000
+local SAMPLE_MS = Batches.RATE_MS / 2
 local BatchCounts = {}
 
 local function write_joined(ctx, batch)
@@ -89,15 +90,28 @@ function BatchCounts.derive_status(ctx, batch, pending)
   return Batches.count_stopping(ctx, batch) > 0 and 'running' or 'failed'
 end
 
--- Makes the latest sample the baseline once it is SAMPLE_MS old, so that a busy batch's rate covers 30 to 60 seconds.
-local function sample(ctx, batch, ended)
-  if ctx.now - batch.sample_at >= SAMPLE_MS then
-    local previous_at, previous_ended = batch.sample_at, batch.sample_ended
-    Batches.set(
-      batch,
-      { baseline_at = previous_at, baseline_ended = previous_ended, sample_at = ctx.now, sample_ended = ended }
-    )
+-- Adds the jobs that workers have ended in this call to the samples from which the batch's rate is measured.
+--
+-- The latest sample becomes the baseline once it is SAMPLE_MS old, so a busy batch's rate covers 30 to 60 seconds.
+-- After a longer pause, such as before the first worker starts, the rate counts from when these jobs were claimed.
+local function write_work(ctx, batch)
+  local fields = { worked = batch.worked + batch.newly_worked, worked_at = ctx.now }
+  if ctx.now - batch.worked_at > Batches.RATE_MS then
+    local began_at = math.max(batch.worked_at, batch.work_began_at)
+    fields.baseline_at, fields.baseline_ended = began_at, batch.worked
+    fields.sample_at, fields.sample_ended = began_at, batch.worked
+  elseif ctx.now - batch.sample_at >= SAMPLE_MS then
+    fields.baseline_at, fields.baseline_ended = batch.sample_at, batch.sample_ended
+    fields.sample_at, fields.sample_ended = ctx.now, fields.worked
   end
+  batch.newly_worked, batch.work_began_at = nil, nil
+  Batches.set(batch, fields)
+end
+
+-- Notes that a worker has ended a job. A fence is about the time of its claim. The write is buffered until `flush`.
+local function note_work(ctx, batch, job)
+  batch.newly_worked = (batch.newly_worked or 0) + 1
+  batch.work_began_at = math.min(batch.work_began_at or ctx.now, NUMBER[job.fence] or ctx.now)
 end
 
 local function change_status(ctx, batch, status)
@@ -126,9 +140,7 @@ function BatchCounts.settle(ctx, batch)
   if batch.joined then
     write_joined(ctx, batch)
   end
-  local pending = Batches.count_pending(ctx, batch)
-  sample(ctx, batch, batch.total - pending)
-  local status = BatchCounts.derive_status(ctx, batch, pending)
+  local status = BatchCounts.derive_status(ctx, batch, Batches.count_pending(ctx, batch))
   if status ~= batch.status then
     change_status(ctx, batch, status)
   end
@@ -147,6 +159,9 @@ function BatchCounts.job_ended(ctx, job, status)
   local batch = Batches.get(ctx, job.batch_id)
   if not batch then
     return
+  end
+  if job.fence and not job.is_dropped then
+    note_work(ctx, batch, job)
   end
   if status == 'completed' then
     local completed = batch.completed or {}
@@ -185,9 +200,6 @@ function BatchCounts.job_retried(ctx, job)
   batch.is_retried = true
   move(ctx, batch, job.id, 'failed', 'pending')
   call('ZREM', Batches.jobs_key(ctx, batch, 'stopping'), job.id)
-  -- The number of ended jobs has fallen, so measure the rate afresh.
-  local ended = batch.total - Batches.count_pending(ctx, batch)
-  Batches.set(batch, { sample_at = ctx.now, sample_ended = ended, baseline_at = ctx.now, baseline_ended = ended })
   BatchCounts.settle(ctx, batch)
 end
 
@@ -249,6 +261,9 @@ function BatchCounts.flush(ctx)
       if Batches.has_ended(batch) then
         BatchCounts.settle(ctx, batch)
       end
+    end
+    if batch.newly_worked then
+      write_work(ctx, batch)
     end
     if batch.with_result then
       write_results(ctx, batch)

@@ -232,6 +232,7 @@ function Transitions.finish(ctx, job, state, result_ref, options)
   end
   if job.extended or job.batch_id then
     job.has_result = options.result or options.reason or result_ref ~= '' -- as in `Results.exists`
+    job.is_dropped = options.cancelled or options.by_system -- so it is no progress of its batch
     OnJobEnd.run(ctx, job, state)
   end
 end
@@ -379,15 +380,16 @@ function Transitions.end_stop(ctx, job)
 end
 
 -- Queues a failed or exhausted job again, and resets its attempts to 0. A job that never ran keeps what is left of its
--- delay, and one that is still stopping is delayed until it has. The caller then runs `Revival.step`.
-function Transitions.requeue(ctx, job)
-  local options = NONE
+-- delay, and one that is still stopping is delayed until it has. The caller then runs `Revival.step`. `reason` is for
+-- the history, and may be nil.
+function Transitions.requeue(ctx, job, reason)
+  local options = reason and { reason = reason } or NONE
   if awaits_first_run(ctx, job) then
-    options = { due_at = job.due_at }
+    options = { due_at = job.due_at, reason = reason }
   end
   local stops_at = job.state == 'failed' and job.fence and Stopping.ends_at(ctx, job.id)
   if stops_at and stops_at > ctx.now then
-    options = { due_at = stops_at }
+    options = { due_at = stops_at, reason = reason }
   elseif stops_at then
     Stopping.remove(ctx, job.id)
   end

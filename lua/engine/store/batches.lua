@@ -37,7 +37,8 @@
 --   holds_results         a flag: retention has held some of its results for its dependents (see finished.lua)
 --   release_cursor        present while those are being released: the score after which that continues
 --   incomplete            a flag: it was cancelled while open, so it lacks jobs, which only its filler can add
---   sample_at, sample_ended   a recent time, and how many of its jobs had ended by then
+--   worked, worked_at     how often a worker has ended one of its jobs, and when that last happened
+--   sample_at, sample_ended   a recent time, and the value of `worked` then
 --   baseline_at, baseline_ended   the sample before that one, from which its rate is measured
 --   loaded, digest        how many lines of its input batch_load.lua has read, and the caller's digest of them
 --   watchers              the clients that wait for its end (see result_waiters.lua)
@@ -47,6 +48,7 @@
 --   takes_jobs            whether batch_admission.lua lets jobs join it during this call; nil until it has decided
 --   has_readers           whether an unfinished job waits for it; nil until finished.lua has checked
 --   is_retried            whether this call has retried one of its jobs
+--   newly_worked, work_began_at   what this call adds to `worked`, and when the first of those jobs was claimed
 --   joined, completed     buffers of scores and IDs of new jobs, and of the IDs of completed jobs
 --   with_result, deleted  buffers of the IDs of the jobs that completed with a result, and of deleted completed jobs
 local Auth = require('lib.auth')
@@ -86,6 +88,8 @@ local NUMBER_FIELDS = {
   'last_event',
   'last_position',
   'cancellations',
+  'worked',
+  'worked_at',
   'sample_at',
   'sample_ended',
   'baseline_at',
@@ -103,6 +107,7 @@ end
 local NO_PROJECT = '\t'
 local Batches = {
   UPKEEP_MS = 500, -- the time between steps of batch_upkeep.lua while any batch waits for it
+  RATE_MS = 60000, -- a batch has no rate once no worker has ended a job of it for this long
   STATUSES = { 'open', 'running', 'completed', 'failed' },
   AWAITED = { pending = 0, failed = 1 }, -- the scores in the set `awaited`
   JOB_SETS = { 'pending', 'failed' },

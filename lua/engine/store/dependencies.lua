@@ -82,6 +82,36 @@ function Dependencies.failed_parent(ctx, job)
   end
 end
 
+-- Moves the parents that `failed_parent` would find from `job.after` to `job.after_any`, and returns their IDs. This
+-- writes nothing: if the job is then requeued, the caller first passes the IDs to `store_ignored`.
+function Dependencies.ignore_failed(ctx, job)
+  local ignored, needed = {}, {}
+  for parent_id in (job.after or ''):gmatch('%S+') do
+    local is_awaited = (job.blocked_by or ''):find(parent_id, 1, true)
+    local has_failed = is_awaited and Dependencies.failed_parent(ctx, { blocked_by = parent_id })
+    table.insert(has_failed and ignored or needed, parent_id)
+  end
+  job.after = needed[1] and table.concat(needed, ' ') or false
+  for _, parent_id in ipairs(ignored) do
+    if not (job.after_any or ''):find(parent_id, 1, true) then
+      job.after_any = job.after_any and job.after_any .. ' ' .. parent_id or parent_id
+    end
+  end
+  return ignored
+end
+
+function Dependencies.store_ignored(ctx, job, parent_ids)
+  call('HSET', job.key, 'after_any', job.after_any)
+  if job.after then
+    call('HSET', job.key, 'after', job.after)
+  else
+    call('HDEL', job.key, 'after')
+  end
+  for _, parent_id in ipairs(parent_ids) do
+    redis.pcall('ZREM', Dependencies.key(ctx, parent_id), job.id)
+  end
+end
+
 -- Recomputes `blocked_by` for a job with `after_any`, because a parent that had ended may have been requeued since. The
 -- parent `ended_id`, if given, always counts as ended. If parents remain, the caller must then call `link`.
 function Dependencies.refresh(ctx, job, ended_id)

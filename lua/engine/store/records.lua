@@ -21,7 +21,7 @@
 --   unique_until          'started' if the first claim frees that key. Absent means 'finished'
 --   label                 text that says what the job does. In reports, failures are grouped by this text
 --   after, after_any      the IDs, separated by spaces, of the parents that must first complete (`after`), or
---                         end in any way (`after_any`)
+--                         end in any way (`after_any`). A requeue that ignores failed parents moves them to the latter
 --   lane_id               the ID of its lane
 --   batch_id              the ID of its batch, which retention may have deleted. It does not need `extended`
 --   trace                 the producer's trace context, URL-encoded

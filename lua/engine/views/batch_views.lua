@@ -15,24 +15,39 @@ local FIELDS = {
   'changed_at',
   'ended_at',
 }
+local MIN_MEASURED_MS = 1000
 local BatchViews = {}
 
+-- Returns how many jobs the workers have ended lately, and in how many milliseconds. For a batch that has ended, that
+-- covers its whole life.
+local function measure_work(ctx, batch, completed)
+  if batch.ended_at then
+    -- A batch from before schema 10 has counted no work.
+    return math.max(batch.worked, completed), batch.ended_at - batch.created_at
+  end
+  if ctx.now - batch.worked_at > Batches.RATE_MS or batch.cancel_cursor then
+    return 0, Batches.RATE_MS
+  end
+  return batch.worked - batch.baseline_ended, math.max(MIN_MEASURED_MS, ctx.now - batch.baseline_at)
+end
+
 -- Returns the names and values of a batch's fields, for `decode_batch` in operations/batches.py. Its rate is `recent`
--- jobs in `recent_ms`. For a batch that has ended, that covers its whole life.
+-- jobs in `recent_ms`.
 function BatchViews.row(ctx, batch)
   local stopping = Batches.count_stopping(ctx, batch)
   local pending = Batches.count_pending(ctx, batch) + stopping
-  local ended = batch.total - pending
+  local failed = Batches.count_failed(ctx, batch) - stopping
+  local recent, recent_ms = measure_work(ctx, batch, batch.total - pending - failed)
   local values = {
     batch_id = batch.id,
     pending = pending,
     stopping = stopping,
-    failed = Batches.count_failed(ctx, batch) - stopping,
+    failed = failed,
     clearing = batch.cancel_cursor and '1' or nil,
     skipped_pending = Batches.count_awaited(ctx, batch, 'pending'),
     skipped_failed = Batches.count_awaited(ctx, batch, 'failed'),
-    recent = batch.ended_at and ended or ended - batch.baseline_ended,
-    recent_ms = batch.ended_at and batch.ended_at - batch.created_at or ctx.now - batch.baseline_at,
+    recent = recent,
+    recent_ms = recent_ms,
   }
   for _, name in ipairs(FIELDS) do
     values[name] = batch[name] or nil

@@ -91,6 +91,20 @@ function Fleet.may_be_gone(ctx, queue, at)
   return false
 end
 
+-- Returns the holders of the live workers that would claim a queue's jobs if those holders were not paused.
+function Fleet.list_paused_holders(ctx, queue)
+  local fleet = get_cache(ctx)
+  fleet.workers = fleet.workers or read_workers(ctx, Heartbeats.TTL_MS)
+  local holders = {}
+  for _, worker in ipairs(fleet.workers) do
+    local is_paused = worker.pause == 'holder_drained' and Heartbeats.asks_for(worker, queue.project, queue.kind)
+    if is_paused and Fleet.may_claim(ctx, worker.client_id, queue.project) then
+      holders[#holders + 1] = worker.holder
+    end
+  end
+  return holders
+end
+
 -- Whether a principal is enabled, and has a grant that covers the project.
 function Fleet.may_claim(ctx, client_id, project)
   local state, has_wildcard, grant =

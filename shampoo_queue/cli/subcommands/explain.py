@@ -49,6 +49,8 @@ def _describe_verdict(result: JobExplanation | ClaimExplanation) -> Iterator[Ren
     else:
         yield Text(f"not claimable: {result.reason}", "bold yellow")
     yield result.message
+    if isinstance(result, JobExplanation):
+        yield from (render.line(f"cause: {cause}") for cause in result.causes)
     if result.until:
         until = f"until {result.until}, {format_relative(result.until, result.now)}"
         if result.reason in ("group_full", "kind_full"):

@@ -59,7 +59,12 @@ def job_run_now(job_id: str | None, yes: bool, **filters: str | None) -> None:
 @click.option(
     "--from-start", is_flag=True, help="Drop their saved values, steps and messages, so that they start over."
 )
-def job_retry(job_id: str | None, from_start: bool, yes: bool, **filters: str | None) -> None:
+@click.option(
+    "--ignore-parents",
+    is_flag=True,
+    help="Run them although jobs or batches that they wait for have failed. They still wait for the unfinished ones.",
+)
+def job_retry(job_id: str | None, from_start: bool, ignore_parents: bool, yes: bool, **filters: str | None) -> None:
     """Queue failed or exhausted jobs again, with all their attempts.
 
     Give a JOB_ID, or filters. Filters search every project unless you add --project, and only --cause selects
@@ -81,11 +86,13 @@ def job_retry(job_id: str | None, from_start: bool, yes: bool, **filters: str | 
     where = _parse_filter(job_id, filters)
     queue = connect()
     if job_id is None:
-        _apply_in_bulk(queue, "retry", where, yes, from_start=from_start)
+        _apply_in_bulk(queue, "retry", where, yes, from_start=from_start, ignore_parents=ignore_parents)
     else:
         jobs = queue.client() if queue.remote else queue.ops
         try:
-            result = jobs.retry(job_id, from_start=from_start).model_dump(exclude_unset=True)
+            result = jobs.retry(job_id, from_start=from_start, ignore_parents=ignore_parents).model_dump(
+                exclude_unset=True
+            )
         except JobNotRetryable as error:
             error.message += "; if it is retrying or delayed, use 'shampoo job run-now'"
             raise

@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError
@@ -72,3 +72,19 @@ def _parse(report: bytes) -> Iterator[tuple[str, str]]:
 
 def _find_unfinished(report: bytes) -> list[str]:
     return [job_id for job_id, status in _parse(report) if status == _MORE]
+
+
+class RetryOptions(NamedTuple):
+    """The choices of a retry. ``is_filtered`` says that the caller has named neither the job nor its batch."""
+
+    from_start: bool = False
+    is_filtered: bool = False
+    ignore_parents: bool = False
+
+    def encode(self) -> tuple[str, str, str]:
+        """Return the last arguments of `job_requeue.lua`."""
+        return (
+            "from_start" if self.from_start else "",
+            "filtered" if self.is_filtered else "",
+            "ignore_parents" if self.ignore_parents else "",
+        )

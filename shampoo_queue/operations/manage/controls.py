@@ -91,43 +91,42 @@ class Controls(ProfileOperations):
     # Jobs
 
     def retry(
-        self, job_id: str, *, fence: int | None = None, event: int = 0, from_start: bool = False
+        self,
+        job_id: str,
+        *,
+        fence: int | None = None,
+        event: int = 0,
+        from_start: bool = False,
+        ignore_parents: bool = False,
     ) -> Operation[JobRetryResult]:
         """Queue an exhausted or failed job with its attempts reset. With ``fence``, only if not claimed since.
 
         The dependents that failed only because of it come back too.
         To retry it only if it has not changed since you read it, pass its `JobInfo.last_event` as ``event``.
-        With ``from_start``, it loses its saved values, steps and messages.
+        With ``from_start``, it loses its saved values, steps and messages. With ``ignore_parents``, it runs although
+        some of its parents have failed: those move from its `after` to its `after_any`.
 
         Raises:
             JobNotFound: The job does not exist.
             JobNotRetryable: The job is neither exhausted nor failed.
-            ParentFailed: A parent that the job needs has failed, and must be retried first.
+            ParentFailed: A parent that the job needs has failed, and must be retried first or ignored.
             UniqueKeyInUse: Another unfinished job now has its unique key.
             QuotaExceeded: The job has failed, and its project has no room for another unfinished job.
             LeaseExpired: The job was claimed again after ``fence``.
             JobChanged: ``event`` is given and is no longer the job's latest.
         """
-        report = yield from self._requeue(job_id, fence, event, from_start)
+        options = retries.RetryOptions(from_start, ignore_parents=ignore_parents)
+        report = yield from self._requeue(job_id, fence, event, options)
         return JobRetryResult(**retries.decode_retry(job_id, report))
 
-    def _requeue(
-        self, job_id: str, fence: int | None, event: int, from_start: bool, selection: str = ""
-    ) -> Operation[bytes]:
+    def _requeue(self, job_id: str, fence: int | None, event: int, options: retries.RetryOptions) -> Operation[bytes]:
         run = self._operator.run_script
-        _effect, report = yield from run(
-            "job_requeue",
-            "operator",
-            encode_id(job_id),
-            check_fence(fence),
-            str(event),
-            "from_start" if from_start else "",
-            selection,
-        )
+        version = check_fence(fence), str(event)
+        _effect, report = yield from run("job_requeue", "operator", encode_id(job_id), *version, *options.encode())
         return (yield from retries.revive_rest(partial(run, "job_revive", "operator"), report))
 
-    def _retry_in_bulk(self, job_id: str, *, event: int, from_start: bool, selection: str) -> Operation[dict[str, str]]:
-        return retries.decode_dependents((yield from self._requeue(job_id, None, event, from_start, selection)))
+    def _retry_in_bulk(self, job_id: str, *, event: int, options: retries.RetryOptions) -> Operation[dict[str, str]]:
+        return retries.decode_dependents((yield from self._requeue(job_id, None, event, options)))
 
     def begin_bulk(
         self,
@@ -137,6 +136,7 @@ class Controls(ProfileOperations):
         from_start: bool = False,
         *,
         where: JobFilter | None = None,
+        ignore_parents: bool = False,
     ) -> BulkAction:
         """Return a bulk action that can ``retry``, ``run-now``, ``prioritize`` or ``cancel`` any number of jobs.
 
@@ -148,8 +148,8 @@ class Controls(ProfileOperations):
         if action == "cancel":
             return BulkAction(partial(self.cancel, reason=check_reason(reason, min_length=1)))
         if action == "retry":
-            selection = "filtered" if where and not where.batch_id else ""
-            return BulkAction(partial(self._retry_in_bulk, from_start=from_start, selection=selection))
+            options = retries.RetryOptions(from_start, bool(where and not where.batch_id), ignore_parents)
+            return BulkAction(partial(self._retry_in_bulk, options=options))
         return BulkAction(self.run_now)
 
     def cancel(self, job_id: str, reason: str, *, event: int = 0) -> Operation[None]:

@@ -160,6 +160,7 @@ class _JobReply(NamedTuple):
     workers_paused: int
     holder_silent: int
     customer_rate: bytes  # Such as `100/m per group`, if that is why the job waits.
+    causes: Sequence[Sequence[bytes]]  # Each has a type, a subject and a text; see `causes.lua`.
 
 
 def advise_on_expiry(job: JobInfo) -> str:
@@ -223,6 +224,7 @@ def _explain_job(scope: Scope, job_id: str, role: str) -> Operation[JobExplanati
         reason=reason,
         claimable=reason == "claimable",
         message=message,
+        causes=[decode_text(text) for *_, text in reply.causes],
         until=decode_timestamp(reply.until),
         group_delayed_until=decode_timestamp(reply.group_delayed_until),
         since=decode_timestamp(reply.since),

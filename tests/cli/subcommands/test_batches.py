@@ -220,8 +220,8 @@ def test_batch_outside_the_grants_looks_missing(cli: Cli, client: Client) -> Non
 def test_terminal_shows_progress_rate_and_time_left(cli: Cli, client: Client, clock: Clock) -> None:
     left_open = client.batch_create("é" + TERMINAL_ESCAPES[-5:], project="p").batch_id
     batch_id, (job_id, *_) = fill(client, 10)
-    clock.advance(2)
     finish(client, "completed", "completed", "completed", "failed")
+    clock.advance(2)
     shown = " ".join(plain(on_terminal(cli, "batch", "show", batch_id)).split())
     assert "40% total 10 pending 6 completed 3 failed 1 rate 2.0 jobs/s time left 3.0 s" in shown
     for columns in (80, 140):

@@ -231,3 +231,29 @@ def test_rate_and_time_left_follow_the_recent_past(client: Client, clock: Clock)
         clock.advance(10)
         finish(client, "completed")
     assert (client.batch(batch_id).rate, client.batch(batch_id).seconds_left) == (0.1, 40)
+
+
+@pytest.mark.parametrize("seconds_per_job", [2, 120])
+def test_rate_counts_from_when_the_work_began(client: Client, clock: Clock, seconds_per_job: int) -> None:
+    batch_id, _ = fill(client, 10)
+    clock.advance(120)
+    claims = client.claim_many(2, kind="k")
+    clock.advance(seconds_per_job)
+    for claim in claims:
+        client.complete(claim)
+
+    assert client.batch(batch_id).seconds_left == 4 * seconds_per_job
+    clock.advance(61)
+    assert (client.batch(batch_id).rate, client.batch(batch_id).seconds_left) == (0, None)
+
+
+def test_only_a_workers_outcome_is_progress(client: Client, clock: Clock) -> None:
+    batch_id, job_ids = fill(client, 6)
+    client.cancel(client.job_claim(kind="k").job_id)
+    client.cancel(job_ids[-1])
+    assert client.batch(batch_id).seconds_left is None
+
+    claim = client.job_claim(kind="k")
+    clock.advance(10)
+    client.fail(claim)
+    assert client.batch(batch_id).rate == 0.1

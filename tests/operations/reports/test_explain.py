@@ -379,3 +379,14 @@ def test_expired_lease_comes_with_causes_and_a_remedy(queue: Queue, clock: Clock
     released = client.enqueue(kind="k", project="p", max_attempts=1).job_id
     client.job_release(job_id=client.job_claim().job_id)
     assert "was killed" not in queue.shampoo.ops.explain(released).message
+
+
+def test_cause_names_no_other_principal_to_a_tenant(queue: Queue) -> None:
+    tenant = queue.principal("tenant", "p", conductor=True)
+    job_id = tenant.enqueue(kind="k", project="p").job_id
+    queue.principal("secret", "p")
+    for name in ("secret", "tenant"):
+        queue.shampoo.ops.pause("principal", name)
+
+    assert tenant.call("job_explain", {"job_id": job_id})["causes"] == ["principal tenant is paused"]
+    assert len(queue.shampoo.ops.explain(job_id).causes) == 2

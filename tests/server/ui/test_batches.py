@@ -33,8 +33,8 @@ def test_list_shows_progress_and_batches_that_were_left_open(clock: Clock, ada: 
     assert "No batches yet" in check_page(ada.get("/ui/batches")).text
     left_open = client.batch_create(MARKUP[:128], project="p").batch_id
     fill(client, 10)
-    clock.advance(2)
     finish(client, "completed", "completed", "completed", "failed")
+    clock.advance(2)
     response = ada.get("/ui/batches")
     page = check_page(response)
     assert [attributes["width"] for tag, attributes in page.tags if tag == "rect"] == ["40.0%", "30.0%", "0.0%", "0.0%"]

@@ -291,3 +291,16 @@ def test_schedule_is_paused_and_resumed_by_a_conductor_who_sees_it(boss: Client,
     for other in (sign_in("bob", "p", conductor=False), sign_in("eve", "other")):
         assert "Rejected" in other.submit("/ui/schedules", name="s", project="p", action="pause")
     assert boss.schedules()[0]["status"] == "active"
+
+
+def test_job_page_names_the_failed_parent_and_offers_to_ignore_it(boss: Client, sign_in: SignIn) -> None:
+    parent = fail_job(boss)
+    job_id = boss.enqueue(kind="k", project="p", after=[parent]).job_id
+    ada = sign_in("ada", "p")
+    assert "Ignore its failed parents" not in ada.get(f"/ui/jobs/{parent}").text
+    assert "Ignore its failed parents" in ada.get(f"/ui/jobs/{job_id}").text
+
+    assert "--ignore-parents" in ada.send(ada.find_form(f"/ui/jobs/{job_id}", "Retry")).text
+    ada.send(ada.find_form(f"/ui/jobs/{job_id}", "Run it all the same"))
+
+    assert boss.job(job_id).status == "queued"

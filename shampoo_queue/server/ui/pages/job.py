@@ -95,8 +95,11 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
         arguments = {"job_id": job_id, "outcome": "failed", "result_ref": form.get("result_ref", "")}
         await service.call(user, "job_complete", arguments, fence=fence, interface="ui")
         return Outcome("Job marked as failed.")
-    if action == "retry":
-        result = await user.execute(user.controls.retry(job_id, fence=fence, event=event))
+    if action in ("retry", "ignore-parents"):
+        ignore_parents = action == "ignore-parents"
+        result = await user.execute(
+            user.controls.retry(job_id, fence=fence, event=event, ignore_parents=ignore_parents)
+        )
         outcome = Outcome("Job requeued and its attempts reset.", result.warnings)
         return add_dependents(outcome, result.dependents_retried, result.dependents_held_back)
     if action == "cancel":
