@@ -4,10 +4,11 @@ import pytest
 
 from shampoo_queue import Client, admin
 from shampoo_queue.contract.errors import JobNotFound
-from shampoo_queue.operations.batches import open_for_job, read_results
+from shampoo_queue.operations.batches import cancel_some, open_for_job, read_results
 from tests.admin.helpers import codes
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses, uncounted
 from tests.support.queue import Queue
+from tests.support.retention import prune_jobs, set_retention
 
 
 @pytest.fixture
@@ -52,6 +53,45 @@ def test_repair_restores_a_batch_without_ending_it(queue: Queue, client: Client,
     assert all(finding.repaired for finding in admin.doctor(queue.shampoo, repair=True))
     queue.shampoo.ops.expire()
     assert (counts(client, batch_id), statuses(client, follow_up)) == (("running", 2, 1, 1), ["blocked"])
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "DEL batch_upkeep",
+        "HSET profile batches_due 9999999999999",
+        "HDEL batch:{batch} cancel_cursor",
+        "DEL batch_jobs:{batch}:stopping",
+        "ZADD batch_jobs:{batch}:stopping 1 gone",
+        "HDEL profile next_deadline",
+    ],
+)
+def test_repair_restores_a_cancellation(queue: Queue, client: Client, command: str) -> None:
+    batch_id, _ = fill(client, 110)
+    claim = client.job_claim()
+    client.execute(cancel_some(client.caller, batch_id))
+    assert admin.doctor(queue.shampoo) == []
+    name, key, *arguments = command.format(batch=batch_id).split()
+    queue.command(name, queue.key(key), *arguments)
+    findings = admin.doctor(queue.shampoo, repair=True)
+    assert findings and all(finding.repaired for finding in findings)
+    assert not client.job_claim()
+    assert counts(client, batch_id) == ("running", 1, 0, 109)
+    client.fail(claim)
+    assert client.batch(batch_id).ended
+
+
+def test_held_results_are_healthy_and_their_release_is_repaired(queue: Queue, client: Client) -> None:
+    set_retention(queue, keep_jobs=0)
+    batch_id, _ = fill(client, 1)
+    report = follow(client, after=[batch_id])
+    client.complete(client.job_claim(), result=1)
+    prune_jobs(queue)
+    assert admin.doctor(queue.shampoo) == []
+    queue.command("DEL", queue.key("batch_upkeep"))
+    assert codes(admin.doctor(queue.shampoo, repair=True)) == {"index_missing"}
+    client.cancel(report)
+    assert prune_jobs(queue) == 1
 
 
 def test_repair_counts_what_was_not_counted_and_ends_the_batch(queue: Queue, client: Client) -> None:

@@ -8,7 +8,7 @@ from shampoo_queue import Client, EngineError, JobOutcome
 from shampoo_queue.admin.upgrade import UpgradeConnection, upgrade_steps
 from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.contract.states import CompletionOutcome
-from shampoo_queue.operations.batches import read_results
+from shampoo_queue.operations.batches import cancel_some, read_results
 from shampoo_queue.storage.keys import prefix
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses, uncounted
 from tests.support.cli import Cli
@@ -187,3 +187,17 @@ def test_first_claim_of_a_stored_job_knows_of_its_lane(queue: Queue, client: Cli
     assert queue.command("HDEL", queue.key("job", job_id), "attempts")
     upgrade(queue)
     assert client.job_claim().meta.may_have_lane
+
+
+def test_interrupted_cancellation_goes_on_and_its_jobs_do_not_count(queue: Queue, client: Client) -> None:
+    batch_id, _ = fill(client, 150, payload="x")
+    client.execute(cancel_some(client.caller, batch_id))
+    queue.command("RENAME", queue.key("finished", "batch_never_ran"), queue.key("finished", "never_ran"))
+    queue.command("HDEL", queue.key("profile"), "batch_never_ran_bytes")
+    queue.command("HSET", queue.key("profile"), "batches_due", 10**13)
+    queue.command("HDEL", queue.key("batch", batch_id), "cancel_cursor", "cancellations", "last_position")
+    queue.command("RENAME", queue.key("batch_upkeep"), queue.key("batch_times", "unfinished"))
+    upgrade(queue)
+    set_retention(queue, keep_failed=0)
+    assert not client.job_claim()
+    assert (counts(client, batch_id), prune_jobs(queue)) == (("failed", 0, 0, 150), 0)

@@ -23,6 +23,7 @@ def test_job_starts_again_once_its_thread_has_returned(
         if cause == "cancel and retry":
             harness.conductor.cancel(job_id)
             harness.queue.shampoo.ops.retry(job_id)
+            harness.queue.shampoo.ops.run_now(job_id)  # otherwise the retry waits for the thread
         elif cause == "release":
             assert harness.queue.shampoo.ops.release(job_id, harness.job(job_id).fence or 0)
         wait_until(lambda: "stays claimed until its earlier attempt stops" in caplog.text, "the job is held")
@@ -31,3 +32,16 @@ def test_job_starts_again_once_its_thread_has_returned(
         gate.open()
         assert harness.wait(job_id).status == "completed"
     gate.await_arrival(2)
+
+
+def test_retry_and_clean_up_of_a_cancelled_job_wait_until_its_thread_returns(harness: Harness, gate: Gate) -> None:
+    job_id = harness.create("block", gate.path)
+    with harness.run(make_worker()):
+        gate.await_arrival()
+        harness.conductor.cancel(job_id)
+        clean_up = harness.conductor.enqueue(kind="k", project="p", payload="[]", after_any=[job_id]).job_id
+        harness.queue.shampoo.ops.retry(job_id)
+        harness.wait(harness.create())
+        assert [harness.job(each).status for each in (job_id, clean_up)] == ["delayed", "blocked"]
+        gate.open()
+        assert [harness.wait(each).status for each in (job_id, clean_up)] == ["completed", "completed"]

@@ -73,6 +73,7 @@ local function release_results(ctx, batch)
   for job_id in next_jobs(ctx, batch, 'results', 'release_cursor', RELEASED_PER_STEP) do
     Finished.release(ctx, job_id)
   end
+  ctx.steps_due = (ctx.steps_due or 0) + 1 -- these jobs were due for deletion, and no event marks their release
   Batches.set(batch, { holds_results = batch.release_cursor and '1' })
   return true
 end

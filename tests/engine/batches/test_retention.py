@@ -34,21 +34,20 @@ def test_results_are_kept_until_the_last_dependent_has_finished(
             client.complete(claim, result="done")
 
 
-def test_many_results_are_released_in_steps_that_a_new_dependent_stops(queue: Queue, client: Client) -> None:
+def test_many_results_are_released_in_steps_that_a_new_dependent_stops(
+    queue: Queue, client: Client, clock: Clock
+) -> None:
     set_retention(queue, keep_jobs=0)
     batch_id, job_ids = fill(client, 450)
     first = follow(client, after=[batch_id])
     complete_with_results(client, 450)
     prune_jobs(queue)
     client.cancel(first)
-    client.enqueue(kind="other", project="p")
-    while queue.command("ZCARD", queue.key("held")) == 450:
-        queue.command("HSET", queue.key("profile"), "batches_due", 0)
-        client.job_claim(kind="other")
-    assert queue.command("ZCARD", queue.key("held")) == 250
+    clock.advance(1)
+    queue.shampoo.execute(queue.shampoo.operator.run_script("job_expire"))  # one step of the upkeep
     client.retry(first)
     prune_jobs(queue)
-    assert stored_job_ids(queue) >= set(job_ids)
+    assert stored_job_ids(queue) == {first, *job_ids[200:]}
     client.cancel(first)
     prune_jobs(queue)
     assert stored_job_ids(queue).isdisjoint(job_ids)

@@ -125,6 +125,7 @@ def test_cancellation_stops_the_handler(client: Client, start: Start) -> None:
     client.cancel(cancelled)
 
     assert client.wait(greet(client, seconds=0), timeout=TIMEOUT).status == "completed"
+    assert not client.job(cancelled).stopping_until
 
 
 @pytest.mark.parametrize(

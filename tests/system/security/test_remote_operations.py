@@ -150,7 +150,7 @@ def build_requests(
         "batches.watch.v1": {"batch_id": batch_id, "timeout": 0.01},
         "batches.list.v1": {"status": "open", "name": "b", "project": project, "limit": 5, "cursor": "9"},
         "batches.load.v1": {"job": job | {"batch_id": batch_id}, "position": 0, "digest": "", "lines": [["x", "d"]]},
-        "batches.cancel.v1": {"batch_id": batch_id},
+        "batches.cancel.v1": {"batch_id": batch_id, "resume": False},
         "job.watch.v1": {"job_id": job_id, "timeout": 0.01},
     }
 

@@ -91,8 +91,9 @@ def test_job_that_comes_back_waits_for_its_old_handler(has_noticed: bool) -> Non
     assert pass_time(driver, 100) == []
     assert not driver.take(Start)
     driver.finish(old)
-    (outcome,) = driver.reply().outcomes
+    outcome, stop = driver.reply().outcomes
     assert (outcome.outcome, outcome.started, outcome.keep_place) == ("deferred", False, True)
+    assert stop.outcome == "stopped"
     assert not driver.take(ReportDone)
     assert offer(driver, old.claim)
 
@@ -103,5 +104,5 @@ def test_job_that_comes_back_waits_for_ten_minutes_at_most() -> None:
     driver.machine.jobs.lost(old, "cancelled", driver.now)
     assert offer(driver, old.claim) == []
     assert pass_time(driver, 599) == []
-    assert pass_time(driver, 3) == ["deferred"]
+    assert pass_time(driver, 3) == ["stopped", "deferred"]
     assert offer(driver, old.claim)

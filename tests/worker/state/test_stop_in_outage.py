@@ -77,6 +77,9 @@ def test_rejected_result_counts_as_unsent_if_it_came_too_late(reply_seconds: int
     (command,) = driver.take(FinishAndClaim)
     driver.machine.call_returned(command, ([LeaseExpired()], [], None, None, 0.0), driver.now)
     driver.advance()
+    assert driver.machine.unsent == unsent
+    if not unsent:  # the job may have been cancelled
+        assert [outcome.outcome for outcome in driver.reply().outcomes] == ["stopped"]
     assert (driver.machine.shutdown.phase, driver.machine.unsent) == (Phase.STOPPED, unsent)
 
 
