@@ -9,6 +9,7 @@ from benchmarks.cost import JOB, add_principals, connect
 from benchmarks.harness import BenchmarkError, Options, Row, Server, Table, run_server
 from shampoo_queue import Shampoo
 from shampoo_queue.operations.batch_loading import Line
+from shampoo_queue.operations.batches import cancel_some
 from shampoo_queue.operations.manage.retention import Retention
 from shampoo_queue.worker import Job, Worker
 
@@ -110,6 +111,7 @@ def measure_batches(options: Options) -> Table:
             "load as batch create does": cancelled.loading.compare(plain.loading, jobs),
             "drain": drained.draining.compare(plain.draining, jobs),
             "end, and run a follow-up": _end(drained),
+            "claim behind a cancelled batch": _claim_behind(cancelled, cancelled_id),
             "cancel": _cancel(cancelled, cancelled_id, jobs),
             "delete": _delete(cancelled, cancelled_id),
         }
@@ -122,11 +124,23 @@ def _end(site: _Site) -> Row:
     return {"batch longest ms": meter.longest_ms}
 
 
+def _claim_behind(site: _Site, batch_id: str) -> Row:
+    """Cancel a batch as a caller that dies at once, and claim a job that was created after it."""
+    job_id = site.producer.enqueue(**JOB).job_id
+    worker = site.queue.client("worker")
+    meter = _Meter(site.server)
+    with meter.measure():
+        site.producer.execute(cancel_some(site.producer.caller, batch_id))
+        claim = worker.job_claim(kind=JOB["kind"])
+    if claim.job_id != job_id:
+        raise BenchmarkError(f"the claim did not get the job behind the cancelled batch: {claim}")
+    worker.complete(claim)
+    return {"batch longest ms": meter.longest_ms}
+
+
 def _cancel(site: _Site, batch_id: str, jobs: int) -> Row:
-    """Cancel a batch and keep all its failed jobs, which is the most that a deletion can find."""
+    """Cancel the rest of a batch. Retention keeps all its jobs, which is the most that a deletion can find."""
     print(f"cancelling {jobs:,} jobs", file=sys.stderr)
-    site.queue.ops.change_setting("keep_failed", 2 * jobs)
-    site.queue.ops.change_setting("keep_failed_bytes", 2 * jobs * len(JOB["payload"]))
     meter = _Meter(site.server)
     with meter.measure():
         batch = site.producer.batch_cancel(batch_id)

@@ -52,7 +52,15 @@ def test_benchmark_prints_a_table(benchmark: str, queue: str, column: str, capsy
 def test_batches_benchmark_publishes_each_step(page: Path) -> None:
     main(["batches", "--server", valkey(), "--scale", "0.0005", "--publish"])
     _, results = page.read_text("utf-8").split("<!-- results: batches -->")
-    for step in ("load with create_many", "load as batch create does", "drain", "follow-up", "cancel", "delete"):
+    for step in (
+        "load with create_many",
+        "load as batch create does",
+        "drain",
+        "follow-up",
+        "claim behind",
+        "cancel",
+        "delete",
+    ):
         assert re.search(rf"{step} \|.* \d+ \|\n", results)
 
 
