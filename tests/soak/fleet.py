@@ -13,11 +13,21 @@ from tests.support.long_run.fleet import Fleet, fetch
 from tests.support.servers import HOST, wait_until
 
 # (workload, principal). Some processes share a principal, so that only fencing tokens distinguish their claims.
-LONG_LIVED = (("producer", "c1"), ("batch", "w1"), ("idle", "w3"), ("lanes", "c1"), ("pump", "w3"), ("busy", "w3"))
+LONG_LIVED = (
+    ("producer", "c1"),
+    ("batch", "w1"),
+    ("idle", "w3"),
+    ("lanes", "c1"),
+    ("pump", "w3"),
+    ("busy", "w3"),
+    ("documents", "c1"),
+)
 KILLABLE = (
     ("batch", "w2"),
     ("single", "w1"),
     ("lanes", "c2"),
+    ("pipeline", "c1"),
+    ("pipeline", "c2"),
     ("busy", "w4"),
     ("busy", TOKEN_OWNER),
     ("idle", TOKEN_OWNER),

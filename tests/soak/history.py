@@ -102,7 +102,7 @@ def build_history(records: Iterable[Record], events: Iterable[Event], repeated: 
             continue
         entity = (history.jobs if raw_event.name.startswith("job") else history.lanes)[raw_event.entity_id]
         entity.events.append(raw_event._replace(version=len(entity.events) + 1))
-        if raw_event.is_tick or raw_event.actor == "system" or raw_event.name == DELETED:
+        if raw_event.is_tick or raw_event.actor == "system" or raw_event.name in (DELETED, "job.expedited"):
             _add_implied_call(entity, entity.events[-1])
         else:
             by_request[raw_event.request_id].append(entity.events[-1])
@@ -153,6 +153,8 @@ def _add_item(
         entity.kind, entity.project = item.kind, item.project
     if event and entity.deletion and item.result == "job_not_found" and _may_have_lost_reply(record):
         item = item._replace(result=UNKNOWN)  # the first attempt wrote the event, and the retry came too late
+    if event and item.action == "requeue":  # the retry of a job that is stopping is delayed
+        item = item._replace(options=item.options._replace(run_at_ms=event.due_at))
     entity.calls.append(_build_call(record, item, event, history.clock, uncertain_leases))
 
 
@@ -172,7 +174,10 @@ def _select_lease(call: Call, kind: str) -> Call:
 
 
 def _add_implied_call(job: Entity, event: Event) -> None:
-    """Add a call for a tick, a dependent's failure or revival, or a deletion. `scheduling` checks their causes."""
+    """Add a call for a tick, a dependent's failure or revival, the end of a retry's wait for a stop, or a deletion.
+
+    `scheduling` and `invariants` check their causes.
+    """
     action = IMPLIED_ACTIONS.get(event.name, "cancel")
     at_ms = event.at_ms
     job.calls.append(Call(0, inf, event.actor, "system", action, 0, 0, ACCEPTED, at_ms, at_ms, event.version))

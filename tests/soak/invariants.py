@@ -99,7 +99,8 @@ def check_job_lifecycle(phases: list[Phase], repeated: RepeatedTimes) -> Iterato
         event = after.event
         if before.state == "finished" and (before.event.name, event.name) != ("job.failed", "job.requeued"):
             yield f"{event.name} after {before.event.name}"
-        if event.name == "job.expedited" and before.event.name != "job.released":
+        ends_stop = before.event.name == "job.requeued" and not event.is_tick  # the retry waited for a cancelled run
+        if event.name == "job.expedited" and before.event.name != "job.released" and not ends_stop:
             yield f"a tick made the job due after {before.event.name}"
         if event.defers_suspect and expiries < SUSPECT_EXPIRIES:
             yield f"deferred as a suspect after {expiries} of {SUSPECT_EXPIRIES} expired leases"

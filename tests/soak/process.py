@@ -11,6 +11,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
+from tests.soak import pipelines
 from tests.soak.workers import run_busy_worker, run_http_server, run_idle_worker, run_pump
 from tests.soak.workload import Session, process_batches, process_single_jobs, produce_jobs, update_lanes
 
@@ -22,6 +23,8 @@ WORKLOADS = {
     "busy": run_busy_worker,
     "idle": run_idle_worker,
     "pump": run_pump,
+    "documents": pipelines.run_operator,
+    "pipeline": pipelines.run_worker,
     "serve": run_http_server,
 }
 

@@ -14,13 +14,14 @@ import psutil
 from redis import ResponseError
 
 from shampoo_queue import Shampoo
-from tests.soak import cleanup, clock, recorder, retention
+from tests.soak import cleanup, clock, pipelines, recorder, retention
 from tests.soak.checker import CheckResult, Violation, check_history
 from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.faults import FaultInjector
 from tests.soak.fleet import PROCESSES, SoakFleet
 from tests.soak.history import build_history
 from tests.soak.journal import RecordingQueue, read_journals
+from tests.soak.pipeline_checks import check_pipelines
 from tests.soak.progress import ProgressChecks
 from tests.soak.workload import (
     CLAIMS_PER_SECOND,
@@ -73,6 +74,7 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
     ):
         fleet = SoakFleet(stack, directory)
         register_principals(queue)
+        pipelines.set_up(server.url)
         for setting, limit in retention.LIMITS.items():
             queue.ops.change_setting(setting, limit)
         queue.ops.change_setting("keep_batches", retention.KEEP_BATCHES)
@@ -138,6 +140,9 @@ def _run_round(
         result = pool.submit(_check_round, config, injector.repeated_times).result()
     overruns += retention.check_limits(server, PROFILE)
     problems += cleanup.check_consistency(queue)
+    stored, pipeline_problems = pipelines.finish(config)
+    pipeline_problems += check_pipelines(pipelines.read_log(config.directory), stored, result.counts)
+    result.violations += [Violation("pipeline", [problem]) for problem in pipeline_problems]
     result.violations += [Violation("retention", [overrun]) for overrun in overruns]
     result.violations[:0] = [Violation("end of round", [problem]) for problem in problems]
     result.violations[:0] = [Violation("no progress", [problem]) for problem in progress.problems]

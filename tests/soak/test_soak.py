@@ -51,6 +51,8 @@ def test_one_round_exercises_every_feature(tmp_path: Path) -> None:
         *deletion,
         "batches",
         "claimed_follow_ups",
+        "cancelled_batches",
+        "batch_retries",
         "completed_over_http",
         "stopped_after_cancellation",
         *COUNTED_ACTIONS.values(),

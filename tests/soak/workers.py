@@ -108,7 +108,7 @@ def _crash(problem: str) -> NoReturn:
 
 def _run_with_probes(session: Session, worker: Worker) -> None:
     progress.add_probe_handlers(worker, session.name, 2 * LEASE_SECONDS)
-    _run_until_stopped(session, worker, lambda: worker.run(session.queue, session.principal, signals=False))
+    run_until_stopped(session, worker, lambda: worker.run(session.queue, session.principal, signals=False))
 
 
 def run_pump(session: Session) -> None:
@@ -116,12 +116,12 @@ def run_pump(session: Session) -> None:
     from shampoo_queue.pump import Pump, Sender, parse_networks  # only this client needs the HTTP stack
 
     pump = Pump(sender=Sender(allowed=parse_networks(["127.0.0.0/8"])), lease_seconds=2, retry_schedule=[0.1] * 4)
-    _run_until_stopped(
+    run_until_stopped(
         session, pump.worker, lambda: pump.run(session.queue, session.principal, signals=False, grace_seconds=1)
     )
 
 
-def _run_until_stopped(session: Session, worker: Worker, run: Callable[[], object]) -> None:
+def run_until_stopped(session: Session, worker: Worker, run: Callable[[], object]) -> None:
     """Run a worker until the round ends, restarting it if the server was unreachable at start-up."""
 
     def stop_with_session() -> None:

@@ -18,11 +18,16 @@ def check_counts(batch: Batch, info: BatchInfo, now: int, *, is_settled: bool) -
     statuses = Counter(job.status(now) for job in batch.jobs)
     failed = statuses["failed"] + statuses["exhausted"]
     min_failed = failed if is_settled else sum(job.state == "failed" for job in batch.jobs)
-    counts = f"{info.total} jobs, {info.completed} completed and {info.failed} failed"
+    counts = f"{info.total} jobs, {info.completed} completed, {info.stopping} stopping and {info.failed} failed"
     if (info.total, info.completed) != (len(batch.jobs), statuses["completed"]) or not (
-        min_failed <= info.failed <= failed
+        min_failed <= info.failed + info.stopping <= failed
     ):
         raise Violation(f"{batch} counts {counts}, but its jobs are {dict(statuses)}")
+    stopping = sum(job.is_stopping(now) for job in batch.jobs)
+    if info.stopping < stopping or (is_settled and info.stopping):
+        raise Violation(f"{batch} counts {counts}, but {stopping} of its jobs have not stopped")
+    if is_settled and info.status == "open":
+        raise Violation(f"{batch} stays open, although the job that fills it has ended")
     if batch.closed_at > now:
         expected = "open"
     elif info.pending:

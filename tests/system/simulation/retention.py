@@ -2,7 +2,7 @@
 
 from tests.support.queue import Queue
 from tests.system.simulation.ledger import Ledger
-from tests.system.simulation.records import Job, Violation
+from tests.system.simulation.records import Batch, Job, Violation
 
 LIMITS = {"keep_jobs": 2, "keep_failed": 1, "keep_history": 10}
 SETTING_OF = {"completed": "keep_jobs", "failed": "keep_failed"}
@@ -24,10 +24,19 @@ def check_deletions(queue: Queue, ledger: Ledger, now: int) -> None:
             _check_deletion(job, jobs, now)
 
 
+def _has_run(job: Job) -> bool:
+    return job.attempts > 0 or job.has_used_attempt
+
+
 def _check_deletion(job: Job, others: list[Job], now: int) -> None:
     if job.status(now) not in SETTING_OF:
         raise Violation(f"{job} was deleted although it is unfinished")
+    if job.plan.batch and job.status(now) == "failed" and not _has_run(job):
+        raise Violation(f"{job} was deleted although it is in a batch, and never ran")
     for other in others:
+        reads_batch = job.has_result and other.plan.follows and other.plan.follows == job.plan.batch
+        if reads_batch and other.created_at <= job.ended_at and other.status(now) not in SETTING_OF:
+            raise Violation(f"{job} was deleted although {other} waits for its batch")
         if other.parent is job and other.status(now) not in SETTING_OF:
             raise Violation(f"{job} was deleted although {other} depends on it")
 
@@ -46,13 +55,17 @@ def check_bounds(queue: Queue) -> None:
 
 
 def check_survivors(ledger: Ledger, now: int) -> None:
-    """After a step, as many finished jobs are left as the limits allow, besides the parents of exhausted jobs."""
+    """After a step, as many finished jobs are left as the limits allow, besides those that do not count."""
     held = {job.parent for job in ledger.jobs.values() if job.status(now) == "exhausted"}
+    held |= {job for batch in held if isinstance(batch, Batch) for job in batch.jobs if job.has_result}
+    held |= {job for job in ledger.jobs.values() if job.plan.batch and job.state != "completed" and not _has_run(job)}
+    has_retries = any(job.has_used_attempt for job in ledger.jobs.values())  # those have pushed out others, and left
     for state, setting in SETTING_OF.items():
         finished = [job for job in ledger.jobs.values() if job.status(now) == state]
         stored = [job for job in finished if not job.is_deleted]
-        if len(stored) < min(len(finished), LIMITS[setting]) or len(set(stored) - held) > LIMITS[setting]:
+        has_too_few = len(stored) < min(len(finished), LIMITS[setting]) and not has_retries
+        if has_too_few or len(set(stored) - held) > LIMITS[setting]:
             raise Violation(f"{len(stored)} of {len(finished)} {state} jobs are left at a limit of {LIMITS[setting]}")
-    ran = [job for job in ledger.jobs.values() if job.status(now) == "failed" and job.attempts > 0]
-    if sum(not job.is_deleted for job in ran) < min(len(ran), LIMITS["keep_failed"]):
+    ran = [job for job in ledger.jobs.values() if job.status(now) == "failed" and _has_run(job)]
+    if sum(not job.is_deleted for job in ran) < min(len(ran), LIMITS["keep_failed"]) and not has_retries:
         raise Violation("a job that never ran has pushed out a failed job that did")

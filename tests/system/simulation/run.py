@@ -18,16 +18,17 @@ from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.support import audit
 from tests.support.queue import Engine, Queue
 from tests.support.retention import prune_jobs, set_retention
-from tests.system.simulation import ahead, batches, retention
+from tests.system.simulation import ahead, retention
 from tests.system.simulation.driver import Driver
 from tests.system.simulation.fairness import Fairness
 from tests.system.simulation.ledger import Ledger
 from tests.system.simulation.loop import Loop, Process, Wait
 from tests.system.simulation.network import Link
+from tests.system.simulation.pipelines import Pipelines
 from tests.system.simulation.poller import poll
 from tests.system.simulation.progress import check_progress
 from tests.system.simulation.records import Batch, Job, Violation, Worker
-from tests.system.simulation.scenario import ACTIVE_MS, BatchPlan, Deployment, JobPlan, Scenario
+from tests.system.simulation.scenario import ACTIVE_MS, Deployment, JobPlan, Scenario
 from tests.system.simulation.server import Server
 from tests.system.simulation.usage import Hold
 
@@ -47,13 +48,14 @@ FOREIGN = "foreign"  # a kind that no worker has, and a project that only some m
 
 @dataclass
 class Report:
-    """The result of a seed. ``violation`` is None if it has passed."""
+    """The result of a seed. ``violation`` is None if it has passed. ``in_batches`` counts jobs still stored."""
 
     seed: int
     violation: str | None
     trace: list[str]
     jobs: int
     deleted: int
+    in_batches: int
     calls: int
     seconds: float
 
@@ -78,8 +80,9 @@ def run_seed(url: str, scripts: Path, seed: int) -> Report:
             queue.close()
     ledger = simulation.ledger
     deleted = sum(job.is_deleted for job in ledger.jobs.values())
+    in_batches = sum(bool(job.plan.batch) for job in ledger.jobs.values() if not job.is_deleted)
     seconds = simulation.loop.now / 1000
-    return Report(seed, violation, ledger.trace, len(ledger.jobs), deleted, simulation.calls, seconds)
+    return Report(seed, violation, ledger.trace, len(ledger.jobs), deleted, in_batches, simulation.calls, seconds)
 
 
 @contextmanager
@@ -115,7 +118,9 @@ class Simulation:
         self._producer = queue.shampoo.client("producer")
         self._random = random
         self._drivers: list[Driver] = []
-        self._batches: dict[BatchPlan, Batch] = {}
+        self._pipelines = Pipelines(queue, self.server, self.ledger, self.loop, random, self._create)
+        self.ledger.on_sweep = self._pipelines.follow_cancellations
+        self.ledger.on_start = self._pipelines.handler_started
         self._numbers = itertools.count()
 
     @property
@@ -131,7 +136,7 @@ class Simulation:
             for _ in range(deployment.replicas):
                 self.loop.call_later(self._random.randrange(3000), self._start_worker, deployment)
         for plan in scenario.batches:
-            self._open_batch(plan)
+            self._pipelines.open(plan)
         for at, plans in scenario.arrivals:
             self.loop.call_later(at, self._create, plans)
         for at, name in scenario.incidents:
@@ -140,7 +145,7 @@ class Simulation:
             self.loop.call_later(at, self._block_loop, principal, duration_ms)
         self.loop.spawn(self._prune())
         self._run_for(ACTIVE_MS)
-        last_arrival = max(at for at, _ in scenario.arrivals)
+        last_arrival = max([at for at, _ in scenario.arrivals] + [plan.cancels_at for plan in scenario.batches])
         while (unfinished := self._find_unfinished()) or self.loop.now < last_arrival:
             if self.loop.now > MAX_RUN_MS:
                 raise Violation(f"{unfinished[0]} never ends")
@@ -149,7 +154,7 @@ class Simulation:
         self._check_commands()
         self._run_for(SETTLE_MS)
         retention.check_survivors(self.ledger, self.loop.now)
-        self._check_batches(is_settled=True)
+        self._pipelines.check(is_settled=True)
         self._check_idle_fleet()
         self._check_keys()
 
@@ -177,7 +182,7 @@ class Simulation:
             if self.loop.now % RETENTION_CHECK_MS == 0:
                 retention.check_deletions(self._queue, self.ledger, self.loop.now)
                 retention.check_bounds(self._queue)
-                self._check_batches(is_settled=False)
+                self._pipelines.check(is_settled=False)
             if self.calls > MAX_CALLS:
                 raise Violation(f"the fleet spins: it has made {self.calls} calls")
 
@@ -185,6 +190,7 @@ class Simulation:
         while True:
             yield Wait(PRUNE_MS)
             self.server.administer(prune_jobs, self._queue)
+            self._pipelines.follow_cancellations()
 
     def _find_unfinished(self) -> list[Job]:
         return [job for job in self.ledger.jobs.values() if job.status(self.loop.now) == "queued"]
@@ -206,49 +212,36 @@ class Simulation:
         self._drivers.remove(driver)
         self.loop.call_later(self._random.randrange(100, 8000), self._start_worker, driver.worker.deployment)
 
-    def _create(self, plans: list[JobPlan]) -> None:
+    def _create(self, plans: list[JobPlan]) -> list[Job]:
         parents = [self._choose_parent(plan) for plan in plans]
         arguments = list(map(_to_arguments, plans, parents, strict=True))
         for plan, each in zip(plans, arguments, strict=True):
             if plan.batch:
-                each["batch_id"] = self._batches[plan.batch].id
+                each["batch_id"] = self._pipelines.batches[plan.batch].id
         results = self.server.administer(self._producer.create_many, arguments)
         for plan, parent, result in zip(plans, parents, results, strict=True):
             assert isinstance(result, JobCreateResult), result
+            if result.job_id in self.ledger.jobs:  # its filler has run again
+                continue
             job = Job(result.job_id, len(self.ledger.jobs), plan, self.loop.now + plan.delay_ms, parent)
+            job.created_at = self.loop.now
             if plan.ttl_ms:
                 job.start_by = job.due_at + plan.ttl_ms
             if plan.batch:
-                self._batches[plan.batch].jobs.append(job)
+                self._pipelines.batches[plan.batch].jobs.append(job)
             self.ledger.jobs[job.id] = job
             self.ledger.log(f"create job {job.number}, {job.id}, after {parent}: {plan}")
+        return [self.ledger.jobs[result.job_id] for result in results]
 
     def _choose_parent(self, plan: JobPlan) -> Job | Batch | None:
         """A follow-up is never a parent, because a job could then wait for its own batch."""
         if plan.follows:
-            return self._batches[plan.follows]
+            return self._pipelines.batches[plan.follows]
         if not plan.has_parent:
             return None
         unfinished = self._find_unfinished()
         candidates = [job for job in unfinished if job.plan.project == plan.project and not job.plan.follows]
         return self._random.choice(candidates) if candidates else None
-
-    # Batches
-
-    def _open_batch(self, plan: BatchPlan) -> None:
-        info = self.server.administer(lambda: self._producer.batch_create(plan.name, project=plan.project))
-        self._batches[plan] = Batch(info.batch_id, plan.name)
-        self.loop.call_later(plan.closes_at, self._close_batch, self._batches[plan])
-
-    def _close_batch(self, batch: Batch) -> None:
-        self.ledger.log(f"close {batch}, {batch.id}")
-        self.server.administer(self._producer.batch_close, batch.id)
-        batch.closed_at = self.loop.now
-
-    def _check_batches(self, *, is_settled: bool) -> None:
-        for batch in self._batches.values():
-            info = self.server.administer(self._producer.batch, batch.id)
-            batches.check_counts(batch, info, self.loop.now, is_settled=is_settled)
 
     # Incidents
 

@@ -9,6 +9,7 @@ from shampoo_queue.worker.handlers import Handler
 ACTIVE_MS = 40_000  # most jobs arrive, and all incidents happen, during this time
 PLAIN_POLL_MS = 1200  # the longest pause of a loop that calls `job_claim`
 PLAIN_LEASE_SECONDS = 30
+FILL_STEPS = 5
 FAULTS = ("lost wake-up", "hung wait", "lost request", "lost reply", "crash", "freeze")
 ROUTINE_INCIDENTS = ("race", "cancel", "stop", "pause", "pause project")
 
@@ -47,11 +48,17 @@ class Deployment:
 
 @dataclass(frozen=True)
 class BatchPlan:
-    """A batch, which is open from the start of the run until ``closes_at``."""
+    """A batch, which is open from the start of the run until ``closes_at``, unless a job fills it.
+
+    It is cancelled at ``cancels_at``, and one of its jobs is retried at ``retries_at``, or all if it ``is_undone``.
+    """
 
     name: str
     project: str
-    closes_at: int
+    closes_at: int = 0
+    cancels_at: int = 0
+    retries_at: int = 0
+    is_undone: bool = False
 
 
 @dataclass
@@ -77,6 +84,8 @@ class JobPlan:
     accepts_failure: bool = False  # whether its parent is in `after_any`
     batch: BatchPlan | None = None
     follows: BatchPlan | None = None  # the batch that is its parent
+    fills: BatchPlan | None = None
+    children: list[JobPlan] = field(default_factory=list, repr=False)  # the jobs that it creates while it fills
     is_poison: bool = False
     is_killed_twice: bool = False
     partner: JobPlan | None = field(default=None, repr=False, compare=False)
@@ -119,6 +128,7 @@ class Scenario:
         self._add_single_slot()
         self.blocked_loops = self._draw_blocked_loops()
         self.batches = self._draw_batches()
+        self._add_pipelines()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -414,6 +424,8 @@ class Scenario:
             members = random.sample(free, min(len(free), random.choice([0, 1, 3, 3, 10, 150])))
             filled_at = max((at for at, _ in members), default=0)
             batch = BatchPlan(f"b{n}", project, filled_at + random.choice([1, 1, 500, 8000]))
+            if batch.closes_at % 3 == 0:  # another draw would change every seed
+                batch = replace(batch, cancels_at=batch.closes_at + batch.closes_at % 2000 + 1)
             batches.append(batch)
             for _, plan in members:
                 plan.batch = batch
@@ -422,6 +434,35 @@ class Scenario:
                 follow_up = JobPlan(project, random.choice(kinds), follows=batch, accepts_failure=accepts_failure)
                 self.arrivals.append((random.randrange(batch.closes_at), [follow_up]))
         return batches
+
+    def _add_pipelines(self) -> None:
+        """Add a batch that is cancelled and retried into, jobs behind it, and a job that is killed while it fills."""
+        random = Random(self.arrivals[0][0] * 7457 + 7)  # its own, as in `_add_ttls`
+        if random.random() >= 0.15:
+            return
+        self.projects = [*self.projects, "docs"]
+        for name, slots in (("page", random.choice([2, 8])), ("split", 1)):
+            self.kinds[name] = Kind(name, attempts=100, time_limit=None)
+            function: Any = random.choice([_thread_handler, _async_handler])
+            handlers = {name: Handler(name, function, concurrency=slots, lease_seconds=6, attempts=100)}
+            self.deployments.append(Deployment(name, ["docs"], None, handlers, None, False, random.choice([1, 2])))
+
+        at = random.randrange(4000, 20_000)
+        cancels_at = at + random.choice([2, 300, 1500])
+        retries_at = cancels_at + random.choice([1, 500, 12_000])
+        batch = BatchPlan("cancelled", "docs", at + 1, cancels_at, retries_at, is_undone=random.random() < 0.5)
+        self.batches.append(batch)
+        durations = random.choice([[1, 3], [20, 200], [1, 1, 1, 4000]])
+        pages = [JobPlan("docs", "page", random.choice(durations), batch=batch) for _ in range(random.choice([9, 260]))]
+        clean_up = JobPlan("docs", "page", follows=batch, accepts_failure=True)
+        self.arrivals.append((at, [clean_up, *pages, *(JobPlan("docs", "page") for _ in range(3))]))
+
+        filled = BatchPlan("filled", "docs")
+        children = [JobPlan("docs", "page", batch=filled) for _ in range(random.choice([4, 30]))]
+        children += [JobPlan("docs", "page", follows=filled, accepts_failure=accepts) for accepts in (False, True)]
+        actions = random.choice([[], ["retry"], ["retry", "retry", "fail"]])
+        filler = JobPlan("docs", "split", 1900, fills=filled, children=children, is_killed_twice=True, actions=actions)
+        self.arrivals.append((random.randrange(20_000), [filler]))
 
     def _add_ttls(self) -> None:
         """Draw from a generator of their own, which leaves the seeds that have found bugs without any."""

@@ -114,11 +114,30 @@ FAULTS = {
     "failure as completion": Fault(
         "but its jobs are", 29, BATCH_COUNTS, "'pending', 'failed')", "'pending', 'completed')"
     ),
-    "wrong batch status": Fault("should be running", 29, BATCH_COUNTS, "return 'running'", "return 'open'"),
+    "wrong batch status": Fault(
+        "should be running",
+        29,
+        BATCH_COUNTS,
+        "pending > 0 then\n    return 'running'",
+        "pending > 0 then return 'open'",
+    ),
     "early follow-up": Fault("was claimed although", 29, BATCH_COUNTS, "  if pending > 0 then\n", RELEASE_EARLY),
     "follow-up twice": Fault(
         "was claimed although", 29, "engine/lifecycle/transitions.lua", JOB_END, JOB_END + REQUEUE
     ),
+    "claim of a cancelled batch": Fault(
+        "its batch is cancelled", 7, "engine/claim/leases.lua", "if cancelled and", "if false and"
+    ),
+    "retry beside its old run": Fault(
+        "has not stopped", 15, "engine/lifecycle/transitions.lua", "due_at = stops_at, ", ""
+    ),
+    "early end of a stop": Fault(
+        "have not stopped", 4, "engine/lifecycle/on_job_end.lua", "if stops_at then", "if false then"
+    ),
+    "no held results": Fault(
+        "waits for its batch", 2, "engine/store/finished.lua", "= Finished.is_batch_read(ctx, batch)", "= false"
+    ),
+    "forgotten fill": Fault("created twice", 2, "engine/creation/filling.lua", "call('HGET', hash, key)", "false"),
     "no follow-up": Fault("claimable for", 29, BATCH_COUNTS, "Dependencies.parent_ended(ctx, batch.id, status)", ""),
 }
 
@@ -145,7 +164,7 @@ def scripts(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_seed_passes(engine: Engine, scripts: Path, seed: int) -> None:
     report = run_seed(engine.url, scripts, seed)
     assert report.violation is None, report.describe()
-    assert report.deleted > report.jobs / 2
+    assert report.deleted > (report.jobs - report.in_batches) / 2
 
 
 @pytest.mark.integration
