@@ -177,7 +177,7 @@ const commands = {
     await page.waitForResponse((response) => response.url().includes("part=live"));
     await page.waitForResponse((response) => response.url().includes("part=live"));
     await context.clearCookies();
-    await page.waitForSelector("[data-stale]");
+    await page.waitForSelector("[data-ended]");
     steps.push(await page.inputValue(options.field));
     await page.fill(options.field, "");
     await page.waitForURL("**/ui/sign-in**");
