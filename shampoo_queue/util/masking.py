@@ -120,7 +120,10 @@ _SECRET_OPTION = rf"""(?x)
     (?! [-<\[(=] | (?:{_PROSE}) [,.:;\])]? (?!\S) ) {_ARGUMENT}
     """
 # A header's name also occurs in messages, as in "invalid api_key: the key has expired". These tell words from values.
-_SENTENCE = r"(?<!\S)(?!(?i:basic|bearer|token) \S+$)[A-Za-z][a-z']*+[,.:;]? \(?(?:[A-Z]{2,4}|[a-z']++)[,.:;!)]*+(?!\S)"
+_COMMON_WORD = rf"""(?x) (?<!\S) (?:
+    {_PROSE} | an? | the | this | that | it | your? | no | of | by | at | from | be | been | have | should | too
+    | please | check | denied | failed | found | unknown | revoked | rejected | wrong | incorrect | empty | lacks
+) [,.:;!)]*+ (?!\S)"""
 _FIRST_WORD = r"\(?(?:[A-Z]{2,4}|[A-Za-z][a-z']{0,9})[,.:;]?"
 _LIKE_CREDENTIAL = r"(?!\W*\w+://)(?:.*=|\S{20}|(?=.*[0-9])(?=.*[A-Za-z])\S{7}|.*[0-9]{6})"
 # Other programs have a `-u` too, so it is searched for only from `curl` to the end of that command.
@@ -374,22 +377,21 @@ def _mask_bare_value(match: re.Match[str]) -> str:
     if not header:
         return match.expand(rf"\g<field>\g<number>\g<setting>\g<scheme>{MASK}")
     value = match[0][len(header) :]
-    if re.fullmatch(rf"(?x) (?:{_PROSE}) \.?", value):
-        return match[0]
     # A password can consist of words, and so can the value in a list of cookies.
-    if "password" in header.lower() or re.match(r"[^\s=]++=[^\s=]", value) or not re.search(_SENTENCE, value):
+    if "password" in header.lower() or re.match(r"[^\s=]++=[^\s=]", value) or not re.search(_COMMON_WORD, value):
         return header + MASK
-    return header + _mask_sentence(value)
+    has_scheme = "authorization" in header.lower() and value[0].isupper()  # as in "Token abc was rejected"
+    return header + _mask_sentence(value, has_scheme=has_scheme)
 
 
-def _mask_sentence(sentence: str) -> str:
+def _mask_sentence(sentence: str, *, has_scheme: bool) -> str:
     """Mask the words that may be credentials in the text after a header's name."""
     words = sentence.split(" ")
     masked = []
     for index, word in enumerate(words):
         previous = words[index - 1] if index else ""
-        if previous.lower() in ("basic", "bearer"):
-            is_secret = word not in ("token", "auth", "authentication")
+        if previous.lower() in ("basic", "bearer") or (has_scheme and index == 1):
+            is_secret = word != "token" and not re.match(_COMMON_WORD, word)
         elif not index or (previous.endswith(":") and is_secret_name(previous[-40:-1])):
             is_secret = not re.fullmatch(_FIRST_WORD, word)
         else:
