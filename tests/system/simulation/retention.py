@@ -57,6 +57,8 @@ def check_bounds(queue: Queue) -> None:
 def check_survivors(ledger: Ledger, now: int) -> None:
     """After a step, as many finished jobs are left as the limits allow, besides those that do not count."""
     held = {job.parent for job in ledger.jobs.values() if job.status(now) == "exhausted"}
+    unfilled = [job.plan.fills for job in ledger.jobs.values() if job.plan.fills and job.state != "completed"]
+    held |= {job for job in ledger.jobs.values() if job.plan.batch in unfilled and job.has_result}
     held |= {job for batch in held if isinstance(batch, Batch) for job in batch.jobs if job.has_result}
     held |= {job for job in ledger.jobs.values() if job.plan.batch and job.state != "completed" and not _has_run(job)}
     has_retries = any(job.has_used_attempt for job in ledger.jobs.values())  # those have pushed out others, and left
