@@ -154,7 +154,7 @@ class Batch:
         return await self._connection.async_client.batch_close(await self._aensure_created())
 
     def cancel(self) -> BatchInfo:
-        """Close the batch and cancel its pending jobs, even those that run. The batch fails, unless it has ended."""
+        """Close the batch and cancel its pending jobs, even those that run. It fails once those have stopped."""
         return self._connection.client.batch_cancel(self.batch_id)
 
     async def acancel(self) -> BatchInfo:

@@ -32,8 +32,13 @@ function Deadlines.enforce(ctx, job_id)
   Transitions.fail_as_system(ctx, job, has_run and Records.NOT_RETRIED or 'not started within its ttl_seconds')
 end
 
+-- Returns when the next stopping job's lease runs out.
 local function end_stops(ctx)
   local key = Stopping.key(ctx)
+  local first = Queues.first_score(key) or math.huge
+  if first > ctx.now then
+    return first
+  end
   for _, job_id in ipairs(call('ZRANGE', key, '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, JOBS_PER_STEP)) do
     Transitions.end_stop(ctx, Records.read(ctx, job_id) or { id = job_id })
   end

@@ -39,6 +39,7 @@ def test_one_claim_passes_two_cancelled_batches(client: Client, later_kind: str,
     assert sorted(client.batch(batch_id).pending for batch_id in batch_ids) == [50, 150]
 
 
+@pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
 def test_job_among_those_of_a_cancelled_batch_is_served(client: Client) -> None:
     batch_id, _ = fill(client, 250, close=False)
     among = client.enqueue(kind="k", project="p").job_id

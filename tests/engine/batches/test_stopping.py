@@ -45,6 +45,7 @@ def test_dependents_wait_for_the_stop(client: Client, stop: Stop) -> None:
     assert not client.job(job_id).stopping_until
 
 
+@pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
 def test_batch_and_its_clean_up_wait_for_the_stop(queue: Queue, client: Client, stop: Stop) -> None:
     set_retention(queue, keep_failed=0)
     batch_id, _ = fill(client, 3)

@@ -23,6 +23,7 @@ SITUATIONS = {
     "requeue finds its key taken",
     "requeue finds a failed parent",
     "dependent revived",
+    "retry waits for a stop",
     "rate limit holds a job",
     "rate limit holds a dependent",
     "call deletes jobs",
