@@ -8,7 +8,21 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from benchmarks import batches, commands, comparison, cost, depth, lowering, pump, remote, report, scale, startup, typed
+from benchmarks import (
+    batches,
+    commands,
+    comparison,
+    cost,
+    depth,
+    lowering,
+    outbox,
+    pump,
+    remote,
+    report,
+    scale,
+    startup,
+    typed,
+)
 from benchmarks.harness import BenchmarkError, Options, Table, format_table
 from benchmarks.queues import QUEUES
 from benchmarks.width.run import measure_width
@@ -27,6 +41,7 @@ BENCHMARKS: dict[str, Callable[[Options], Table | str]] = {
     "http": remote.measure_http,
     "typed": typed.measure_typed,
     "batches": batches.measure_batches,
+    "outbox": outbox.measure_outbox,
     "startup": startup.measure_startup,
     "commands": commands.measure_commands,
     "width": measure_width,

@@ -26,6 +26,7 @@ STABLE_MODULES = (
     "shampoo_queue.contract.errors",
     "shampoo_queue.django",
     "shampoo_queue.pump",
+    "shampoo_queue.sqlalchemy",
     "shampoo_queue.worker",
 )
 HEADER = "# The stable Python API. After a deliberate change, run `make generate` and update the changelog.\n"

@@ -16,6 +16,7 @@ from shampoo_queue.app.definition import Definition
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
 from shampoo_queue.app.functions import EnqueueOptions, JobFunction, log, warn_of_bad_annotations
 from shampoo_queue.app.handles import JobHandle
+from shampoo_queue.app.transactions import sweeping
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import safe_name
@@ -116,6 +117,9 @@ class App:
             own value replaces a default.
         unknown_argument_seconds: How long workers leave a job with an argument that they do not know for a newer
             worker, before they fail it.
+        outbox: The SQLAlchemy `Engine` or `AsyncEngine` of the database whose transactions jobs can follow, with
+            `options(session=...)`. It needs the tables of `shampoo_queue.sqlalchemy.metadata`.
+        isolate_tests: Whether jobs go to a private queue under Django's test runner and pytest-django.
 
     Attributes:
         jobs: The registered functions, by kind.
@@ -150,6 +154,8 @@ class App:
         retry_seconds: Duration | None = None,
         defaults: JobDefaults | None = None,
         unknown_argument_seconds: Duration = DEFAULT_WAIT_SECONDS,
+        outbox: Any = None,
+        isolate_tests: bool = True,
     ) -> None:
         wait_seconds = to_seconds(unknown_argument_seconds)
         if not (is_number(wait_seconds) and wait_seconds >= 0):
@@ -165,6 +171,8 @@ class App:
         self.worker = Worker(projects=projects)
         self.connection = LazyConnection(
             url,
+            outbox=outbox,
+            isolate_tests=isolate_tests,
             token=token,
             profile=profile,
             principal=principal,
@@ -173,6 +181,7 @@ class App:
             retry_seconds=retry_seconds,
         )
         self.worker.enqueue_hooks = self.connection.enqueue_hooks
+        self.worker.sweeping = partial(sweeping, self.connection.transactions.list_outboxes)
         self.worker.check_kinds = self._check_decorators
         if follows_project:
             self.worker.bind_projects = partial(self.connection.bind_projects, own_project)
@@ -207,7 +216,7 @@ class App:
         - [`JobOptions`][shampoo_queue.contract.JobOptions] are stored with each job, such as `max_attempts` and
           `priority`. `JobFunction.options` can override them. `max_attempts` also applies to jobs that others
           create without one.
-        - [`EnqueueOptions`][] are `project`, `lane_id` and `batch`.
+        - [`EnqueueOptions`][] are `project`, `lane_id`, `batch` and `on_commit`.
         - [`JobSettings`][] are `kind`, `cron` and `timezone`.
 
         Args:
@@ -240,6 +249,8 @@ class App:
         unknown = settings.keys() - known
         if unknown:
             raise InvalidArgument(f"unknown option {min(unknown)!r}: {advise_on_option(min(unknown), known)}")
+        if "session" in settings:
+            raise InvalidArgument("a session belongs to one transaction: pass it to .options(session=...)")
         kind = settings.pop("kind", None)
         cron = settings.pop("cron", None)
         timezone = settings.pop("timezone", None)
@@ -247,6 +258,7 @@ class App:
             raise ConfigurationError("timezone needs cron, such as cron='0 9 * * 1-5'")
         execution, options = _split_settings(self._apply_defaults(settings))
         job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, kind, self._policy).options(**options)
+        options.pop("on_commit", None)  # a schedule has no transaction
         if cron is not None:
             try:
                 job.build_job((), {})

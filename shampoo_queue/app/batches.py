@@ -92,15 +92,15 @@ class Batch:
         self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         current_fill.set(self._outer_fill)
-        if error is None:
-            self.close()
+        if error is None and not self._connection.transactions.defer_close(self.batch_id):
+            self._connection.client.batch_close(self.batch_id)
 
     async def __aexit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         current_fill.set(self._outer_fill)
-        if error is None:
-            await self.aclose()
+        if error is None and not await self._connection.transactions.adefer_close(self.batch_id):
+            await self._connection.async_client.batch_close(self.batch_id)
 
     def info(self) -> BatchInfo:
         """Return the batch's current `status`, counts, `rate` and `seconds_left`."""
@@ -146,11 +146,18 @@ class Batch:
         return decode(text) if decode else json.loads(text)
 
     def close(self) -> BatchInfo:
-        """Close the batch, so that it ends once none of its jobs is pending."""
+        """Close the batch, so that it ends once none of its jobs is pending.
+
+        If this process has enqueued jobs for it in a transaction, it closes only after they have been sent.
+        """
+        if self._connection.transactions.defer_close(self.batch_id):
+            return self.info()
         return self._connection.client.batch_close(self.batch_id)
 
     async def aclose(self) -> BatchInfo:
         """Like `close`, for asyncio."""
+        if await self._connection.transactions.adefer_close(await self._aensure_created()):
+            return await self.ainfo()
         return await self._connection.async_client.batch_close(await self._aensure_created())
 
     def cancel(self) -> BatchInfo:
@@ -172,6 +179,7 @@ class Batch:
             InvalidArgument: The caller is one of the batch's jobs, so it would wait for itself.
         """
         _refuse_own_job(self.batch_id)
+        self._connection.transactions.refuse_waiting(self.batch_id)
         if self._connection.inline:
             self._connection.inline.drain(until=self.batch_id)
             timeout = 0
@@ -181,6 +189,7 @@ class Batch:
         """Like `wait`, for asyncio."""
         batch_id = await self._aensure_created()
         _refuse_own_job(batch_id)
+        self._connection.transactions.refuse_waiting(batch_id)
         if self._connection.inline:
             await self._connection.inline.adrain(until=batch_id)
             timeout = 0

@@ -1,18 +1,22 @@
 """The connection that an app's functions and handles share."""
 
 import logging
+import sys
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Any, cast
 
+from shampoo_queue.app.isolation import TEST_NAME, find_test_url, is_under_test
+from shampoo_queue.app.transactions import Transactions
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
-from shampoo_queue.client.environment import DEFAULT_NAME, Environment, job_profile
+from shampoo_queue.client.environment import DEFAULT_NAME, Environment, job_profile, read_url
 from shampoo_queue.client.fallback import find_idle_queue, has_terminal
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.transport.topology import memory_servers
 from shampoo_queue.worker import Worker
+from shampoo_queue.worker.django_connections import uses_django
 from shampoo_queue.worker.inline import InlineWorker
 
 log = logging.getLogger("shampoo_queue")
@@ -24,15 +28,35 @@ TESTING_RETENTION_SECONDS = 3_650 * 86_400
 class LazyConnection:
     """A blocking and an asyncio client for one queue."""
 
-    def __init__(self, url: str | None, **settings: Any) -> None:
+    def __init__(self, url: str | None, *, outbox: Any = None, isolate_tests: bool = False, **settings: Any) -> None:
         self.url = url  # the URL that the app was given, if any
         self.settings = settings  # the fields of `Environment` that the app was given
         self.inline: InlineWorker | None = None  # runs the jobs during `App.testing`
         self.enqueue_hooks = EnqueueHooks()
         self.result_decoders: dict[str, Callable[[str], Any]] = {}  # by kind
         self.may_start_server = False  # set when the app runs a worker, or has warned at a terminal; see `check_url`
-        # The open (queue, default client) pairs. The key is the queue's class and the value of `job_profile`.
+        # The open (queue, default client) pairs. The key is the queue's class and `job_profile`, or a test's URL.
         self._opened: dict[tuple[type, str | None], tuple[Any, Any]] = {}
+        self._isolates_tests = isolate_tests
+        self.transactions = Transactions(self, outbox)
+
+    @property
+    def is_for_tests(self) -> bool:
+        """Whether jobs go to the queue of `App.testing`, or to the private one of a Django test."""
+        return self.inline is not None or self._is_isolated()
+
+    def _is_isolated(self) -> bool:
+        if not (self._isolates_tests and is_under_test() and uses_django()):
+            return False
+        return not (self.url or read_url()).startswith("memory://")
+
+    def without_retries(self, profile: str | None) -> LazyConnection:
+        """Return a connection to the same queue whose calls fail at once in an outage."""
+        settings: dict[str, Any] = {**self.settings, "retry_seconds": 0}
+        settings["profile"] = settings.get("profile") or profile
+        connection = LazyConnection(self.url, **settings)
+        connection.may_start_server = self.may_start_server
+        return connection
 
     @property
     def client(self) -> Client:
@@ -48,12 +72,18 @@ class LazyConnection:
         self, factory: type[Queue], environment: Environment | None = None, *, waits_for_restart: bool = False
     ) -> tuple[Queue, Any]:
         """Return the queue of this class and its default client."""
+        url = self.url
         key = (factory, job_profile.get())
+        if "django.conf" in sys.modules and self._is_isolated():
+            url = find_test_url()
+            key = (factory, url)
+            environment = Environment(profile=TEST_NAME, project=Environment.read(**self.settings).project)
         opened = self._opened.get(key)
         if opened:
             return opened
-        self.check_url()
-        queue = factory(self.url, environment or Environment.read(**self.settings), waits_for_restart=waits_for_restart)
+        if url is None:
+            self.check_url()
+        queue = factory(url, environment or Environment.read(**self.settings), waits_for_restart=waits_for_restart)
         queue.enqueue_hooks = self.enqueue_hooks
         # If threads race to connect, the first one wins. We use no lock, because a fork could inherit it while held.
         opened = self._opened.setdefault(key, (queue, queue.client()))
@@ -107,6 +137,7 @@ class LazyConnection:
 
     def close(self) -> None:
         """Disconnect until the next use."""
+        self.transactions.close()
         while self._opened:
             _, (queue, _) = self._opened.popitem()
             _close(queue)

@@ -15,10 +15,13 @@ from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.app.handles import JobHandle
 from shampoo_queue.app.json_format import Codec, UnknownArgument
+from shampoo_queue.app.pending_handles import PendingHandle
+from shampoo_queue.app.transactions import Following
 from shampoo_queue.contract import JobCreateResult, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, ToolError
 from shampoo_queue.contract.habits import explain_missing
 from shampoo_queue.operations.calls.arguments import encode_job_options
+from shampoo_queue.outbox.shipment import Shipment, Transaction
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.handlers import ExecutionOptions
 from shampoo_queue.worker.invoke import ensure_current_job
@@ -42,11 +45,16 @@ class EnqueueOptions(JobOptions, total=False):
             several projects, that is the project of the running job.
         lane_id: The lane that the job belongs to. By default it has none.
         batch: The batch that the job joins: one from `App.batch`, or an ID such as `current_job().batch_id`.
+        session: A SQLAlchemy `Session` or `AsyncSession`. The job is created if and only if its transaction commits.
+            This needs `App(outbox=engine)`.
+        on_commit: False sends the job at once, even in a transaction. By default, it follows Django's `atomic`.
     """
 
     project: str
     lane_id: str
     batch: Batch | str | None
+    session: Any
+    on_commit: bool | None
 
 
 class JobFunction[**P, T, R]:
@@ -65,6 +73,7 @@ class JobFunction[**P, T, R]:
         self._function = function
         self._codec = Codec(function)
         self._options: dict[str, Any] = {}
+        self._following = Following()
         self.kind = function.__name__ if kind is None else kind
         self.handler = _build_handler(function, self._codec, connection, policy)
 
@@ -103,6 +112,8 @@ class JobFunction[**P, T, R]:
         if "batch" in merged:
             merged["batch_id"] = resolve_batch(merged.pop("batch"))
         job = copy(self)
+        if "session" in merged or "on_commit" in merged:
+            job._following = self._following.take_options(merged)  # noqa: SLF001
         job._options = merged  # noqa: SLF001
         encode_job_options({name: merged[name] for name in merged.keys() - {"project", "lane_id"}})
         return job
@@ -119,10 +130,14 @@ class JobFunction[**P, T, R]:
             >>> handle.info().status
             'queued'
         """
+        if transaction := self._connection.transactions.find(self._following):
+            return self._add(transaction, [self.build_job(args, kwargs)])[0]
         return self.handle(self._connection.client.enqueue(**self.build_job(args, kwargs)).job_id)
 
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Like `enqueue`, for asyncio."""
+        if transaction := await self._connection.transactions.afind(self._following):
+            return (await self._aadd(transaction, [self.build_job(args, kwargs)]))[0]
         return self.handle((await self._connection.async_client.enqueue(**self.build_job(args, kwargs))).job_id)
 
     def enqueue_many(self, calls: Calls) -> list[JobHandle[R]]:
@@ -133,12 +148,16 @@ class JobFunction[**P, T, R]:
             ToolError: The queue rejected a job. `error.result` has a handle or an error for each call.
         """
         jobs = self._build_calls(calls)
+        if jobs and (transaction := self._connection.transactions.find(self._following)):
+            return self._add(transaction, jobs)
         with self._handles_in_errors():
             return self._to_handles(self._connection.client.create_many(jobs))
 
     async def aenqueue_many(self, calls: Calls) -> list[JobHandle[R]]:
         """Like `enqueue_many`, for asyncio."""
         jobs = self._build_calls(calls)
+        if jobs and (transaction := await self._connection.transactions.afind(self._following)):
+            return await self._aadd(transaction, jobs)
         with self._handles_in_errors():
             return self._to_handles(await self._connection.async_client.create_many(jobs))
 
@@ -149,6 +168,20 @@ class JobFunction[**P, T, R]:
     def build_job(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Validate a call, and return it as the arguments of `Client.enqueue`."""
         return {"kind": self.kind, "payload": self._codec.encode_arguments(args, kwargs), **self._options}
+
+    def _add(self, transaction: Transaction, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
+        with self._connection.transactions.shipping(self._following, jobs) as shipment:
+            transaction.add(shipment)
+        return self._to_pending_handles(shipment)
+
+    async def _aadd(self, transaction: Transaction, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
+        with self._connection.transactions.shipping(self._following, jobs) as shipment:
+            await transaction.aadd(shipment)
+        return self._to_pending_handles(shipment)
+
+    def _to_pending_handles(self, shipment: Shipment) -> list[JobHandle[R]]:
+        has_key = self._options.get("unique_key") is not None
+        return [PendingHandle(self.handle(job_id), shipment, has_unique_key=has_key) for job_id in shipment.job_ids]
 
     def _build_calls(self, calls: Calls) -> list[dict[str, Any]]:
         jobs = []

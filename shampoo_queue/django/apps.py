@@ -10,13 +10,14 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, Error
 from django.utils.module_loading import autodiscover_modules
 
+from shampoo_queue.app.isolation import is_under_test
 from shampoo_queue.client.environment import LOCAL_SCHEMES, read_url
-from shampoo_queue.django import outbox_table
 from shampoo_queue.django.backend import ShampooBackend
 from shampoo_queue.django.compat import DJANGO_API
+from shampoo_queue.django.databases import APP_NAME, find_layout
 from shampoo_queue.django.discovery import list_tasks
 from shampoo_queue.django.execution import set_up_django
-from shampoo_queue.django.isolation import is_under_test
+from shampoo_queue.django.outbox_table import DjangoTable
 from shampoo_queue.django.policies import get_task_options, list_task_options
 
 # SQLite transaction modes that take the write lock at BEGIN, and wait if it is held. In the default mode, a transaction
@@ -28,7 +29,7 @@ RETRY_OPTIONS = ("retry_on", "backoff")
 class ShampooConfig(AppConfig):
     """Imports every app's tasks at startup, because a worker looks for a job's task only in loaded modules."""
 
-    name = outbox_table.APP_NAME
+    name = APP_NAME
     label = "shampoo"
     verbose_name = "shampoo_queue"
 
@@ -91,9 +92,10 @@ def check_outbox(databases: Sequence[str] | None = None, **kwargs: Any) -> Itera
     """Warn about a missing outbox table. If Django names no databases, only the default one is asked."""
     if is_under_test():  # tests do not use the outbox, and may forbid queries
         return
-    if not any(backend.options.get("enqueue_on_commit") is not False for backend in list_backends()):
+    backends = list_backends()  # without one, the app is installed for the jobs of an `App`
+    if backends and all(backend.options.get("enqueue_on_commit") is False for backend in backends):
         return
-    for alias in outbox_table.list_databases():
+    for alias in find_layout().outboxes:
         if alias in ([DEFAULT_DB_ALIAS] if databases is None else databases) and _lacks_outbox(alias):
             yield checks.Warning(
                 f"DATABASES[{alias!r}] has no outbox table, so a crash or an outage of Redis can lose the tasks that "
@@ -105,7 +107,7 @@ def check_outbox(databases: Sequence[str] | None = None, **kwargs: Any) -> Itera
 
 def _lacks_outbox(alias: str) -> bool:
     try:
-        return not outbox_table.has_table(alias)
+        return not DjangoTable(alias).exists()
     except Error:  # checks also run where the database is out of reach, as in the build of an image
         return False
 

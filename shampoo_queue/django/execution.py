@@ -1,9 +1,11 @@
 """Run tasks in a worker, and send their signals."""
 
 import json
+import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -18,10 +20,11 @@ from django.utils.module_loading import import_string
 
 from shampoo_queue.app import App
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
+from shampoo_queue.app.transactions import sweeping
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import InvalidArgument, JobFailed, RequestRejected, Unavailable
-from shampoo_queue.django.backend import ShampooBackend, log, parse_kind
+from shampoo_queue.django.backend import ShampooBackend, parse_kind
 from shampoo_queue.django.backend_options import Options
 from shampoo_queue.django.compat import DJANGO_API, api_of
 from shampoo_queue.django.discovery import check_decorators, class_path, find_task, list_queue_names, list_tasks
@@ -46,6 +49,8 @@ DEFAULT_QUEUE = "default"
 UNAVAILABLE_DELAY_SECONDS = 1.0
 SELECTION_VARIABLE = "_SHAMPOO_DJANGO_SELECTION"
 
+log = logging.getLogger("shampoo_queue.django")
+
 
 class Selection(NamedTuple):
     """What `manage.py shampoo_work` was asked to run. The environment carries it to supervised processes."""
@@ -53,7 +58,6 @@ class Selection(NamedTuple):
     alias: str
     queue_names: list[str]  # empty means all queues, which are listed anew after each reload
     concurrency: int | None
-    burst: bool
 
     def export(self) -> None:
         """Put it in the environment."""
@@ -82,7 +86,8 @@ def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: 
     connection = backend.config.connection
     # Claim from one project only. Other projects may belong to other sites, whose tasks we do not know.
     project = Environment.read(project=connection.get("project")).project or DEFAULT_NAME
-    app = App(**connection, projects=[project])
+    app = App(**connection, projects=[project], isolate_tests=False)
+    app.worker.sweeping = partial(sweeping, lambda profile: [] if backend.is_isolated else [backend.outbox(profile)])
     options = backend.config.handler.copy()
     if concurrency:
         options.setdefault("concurrency", concurrency)

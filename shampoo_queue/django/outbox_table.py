@@ -1,137 +1,145 @@
-"""The queries on the outbox table. Each names its database, because a row must share its caller's transaction."""
+"""The queries on the outbox's tables. Each names its database, because a row must share its caller's transaction."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any
 
-from django.apps import apps
-from django.db import DatabaseError, connections, router, transaction
-from django.db.models import Q, QuerySet
+from django.db import DatabaseError, Error, connections, transaction
+from django.db.models import QuerySet
 from django.db.models.functions import Length, Now
 
-from shampoo_queue.django.pending import PendingJob
+from shampoo_queue.django.databases import find_layout, find_schema, get_model
+from shampoo_queue.outbox.table import PAGE_ROWS, Row, Table, by_primary_key, describe
+from shampoo_queue.storage.steps import split_chunks
+from shampoo_queue.util.safe_logger import SafeLogger
 
-if TYPE_CHECKING:
-    from shampoo_queue.django.models import OutboxRow
-
-APP_NAME = "shampoo_queue.django"
-NO_DATABASE = "django.db.backends.dummy"
-UNKNOWN_PROFILE = ""
-
-
-class Destination(NamedTuple):
-    """Where a task goes. A process sends only the rows that have its own destination."""
-
-    backend: str
-    profile: str
-    project: str
+# With Django's default logging and `DEBUG = False`, only this logger mails `ADMINS`, and only ours reaches stderr.
+admin_log = SafeLogger("django.tasks")
 
 
-def _model() -> Any:
-    """Return `OutboxRow`. Django imports this module while it loads the apps, when no model can be imported yet."""
-    return apps.get_model("shampoo", "OutboxRow")
+class DjangoTable:
+    """The `Table` of one database, on this thread's connection."""
 
+    def __init__(self, alias: str, *, is_known: bool = False) -> None:
+        self.name = alias
+        self._is_known = is_known  # whether the table is known to exist
 
-def list_databases() -> list[str]:
-    """Return the aliases of the databases in which the routers allow the table."""
-    if not apps.is_installed(APP_NAME):
-        return []
-    return [
-        alias
-        for alias, database in connections.settings.items()
-        if database["ENGINE"] != NO_DATABASE and router.allow_migrate_model(alias, _model())
-    ]
+    def now(self, offset: timedelta = timedelta()) -> Any:
+        return Now() + offset if offset else Now()
 
+    def exists(self) -> bool:
+        if not self._is_known:
+            names = connections[self.name].introspection.table_names()  # unlike a failed query, this aborts nothing
+            self._is_known = get_model("OutboxQueue")._meta.db_table in names  # noqa: SLF001
+        return self._is_known
 
-def has_table(database: str) -> bool:
-    """Return whether the migration has run. Unlike a failed query, this never aborts a transaction."""
-    return _model()._meta.db_table in connections[database].introspection.table_names()  # noqa: SLF001
+    def read(self, count: int, **where: Any) -> list[Row]:
+        with self._select() as rows:
+            rows = rows.annotate(size=Length("job"), now=Now()).filter(**where).order_by("id")
+            return [Row(id_, str(job_id), *rest) for id_, job_id, *rest in rows.values_list(*Row._fields)[:count]]
 
+    def read_jobs(self, **where: Any) -> dict[int, str]:
+        with self._select() as rows:
+            return dict(rows.filter(**where).values_list("id", "job"))
 
-def select(database: str, destination: Destination | None = None) -> QuerySet:
-    """Return a database's rows, oldest first. Each has the database's time as ``now``."""
-    rows = _model().objects.using(database).filter(database=database).annotate(now=Now()).order_by("id")
-    if destination is None:
-        return rows
-    backend, profile, project = destination
-    return rows.filter(backend=backend, profile__in=(profile, UNKNOWN_PROFILE), project=project)
+    def add(self, columns: Sequence[Mapping[str, Any]]) -> None:
+        with self._select(commits=True) as rows:
+            self._create(rows, columns, [self.name])
 
+    def update(self, values: Mapping[str, Any], **where: Any) -> int:
+        with self._select(commits=True) as rows, self._by_primary_key(where):
+            return int(rows.filter(**where).update(**values))
 
-def insert(database: str, databases: Sequence[str], destination: Destination, task: str, job: PendingJob) -> str:
-    """Write a row in the database's open transaction. Return why that failed, or an empty string.
+    def delete(self, **where: Any) -> int:
+        with self._select(commits=True) as rows, self._by_primary_key(where):
+            # Send no `post_delete`, for the reason given in `_create`.
+            return int(rows.filter(**where)._raw_delete(self.name))  # noqa: SLF001
 
-    The savepoint keeps the transaction usable if the table is missing or read-only. An error that ends the transaction
-    anyway, such as a lost connection, is raised.
-    """
-    row = _model()(
-        job_id=job.job_id,
-        task=task,
-        job=job.model_dump_json(),
-        database=database,
-        databases=databases,
-        created_at=Now(),
-        locked_until=Now(),
-        **destination._asdict(),
-    )
-    try:
-        with transaction.atomic(using=database):
+    def read_queue_id(self, backend: str, profile: str) -> str | None:
+        queues = get_model("OutboxQueue").objects.using(self.name).filter(backend=backend, profile=profile)
+        return next(iter(queues.values_list("queue_id", flat=True)), None)
+
+    def record_queue_id(self, backend: str, profile: str, queue_id: str, *, replace: bool) -> None:
+        model = get_model("OutboxQueue")
+        queues = model.objects.using(self.name)
+        with self._select(commits=True):
+            queues.bulk_create([model(backend=backend, profile=profile, queue_id=queue_id)], ignore_conflicts=True)
+            if replace:
+                queues.filter(backend=backend, profile=profile).update(queue_id=queue_id)
+
+    def insert(self, columns: Sequence[Mapping[str, Any]], databases: Sequence[str]) -> str:
+        """Write rows in the database's open transaction. Return why that failed, or an empty string.
+
+        The savepoint keeps the transaction usable if the table is missing or read-only. An error that ends the
+        transaction anyway, such as a lost connection, is raised.
+        """
+        connection = connections[self.name]
+        # With autocommit off, SQLite begins the transaction at its first write. Releasing a savepoint that was made
+        # before then would commit.
+        has_begun = getattr(connection.connection, "in_transaction", connection.connection is not None)
+        try:
+            with transaction.atomic(using=self.name, savepoint=has_begun), self._select() as rows:
+                self._create(rows, columns, databases)
+        except DatabaseError as error:
+            if connection.needs_rollback:
+                raise
+            return describe(error)
+        return ""
+
+    def _create(self, rows: QuerySet, columns: Sequence[Mapping[str, Any]], databases: Sequence[str]) -> None:
+        shared = {"database": self.name, "databases": databases, "created_at": Now(), "locked_until": Now()}
+        for chunk in split_chunks(columns, lambda each: len(each["job"]), PAGE_ROWS):
             # `save` would send `post_save`, whose receivers may enqueue a task for every model.
-            _model().objects.using(database).bulk_create([row])
-    except DatabaseError as error:
-        if connections[database].needs_rollback:
-            raise
-        return describe(error)
-    return ""
+            rows.bulk_create([rows.model(**each, **shared) for each in chunk])
+
+    def _by_primary_key(self, where: Mapping[str, Any]) -> AbstractContextManager[None]:
+        connection = connections[self.name]
+
+        def execute(sql: str) -> None:
+            with connection.cursor() as cursor:
+                cursor.execute(sql)
+
+        return by_primary_key(connection.vendor == "mysql", execute, where)
+
+    @contextmanager
+    def _select(self, *, commits: bool = False) -> Iterator[QuerySet]:
+        """Yield the rows. Within the block, a query uses the table that the sweeps read, whatever the `search_path`."""
+        connection = connections[self.name]
+        name = connection.ops.quote_name(get_model()._meta.db_table)  # noqa: SLF001
+
+        def qualify(execute: Callable[..., Any], sql: str, *arguments: Any) -> Any:
+            return execute(sql.replace(name, f"{connection.ops.quote_name(schema)}.{name}"), *arguments)
+
+        schema = find_schema(self.name) if connection.vendor == "postgresql" else ""
+        if schema is None:
+            raise DatabaseError(f"a new connection finds no table {name}")
+        with connection.execute_wrapper(qualify) if schema else nullcontext():
+            yield get_model().objects.using(self.name).filter(database=self.name)
+        if commits and not (connection.in_atomic_block or connection.get_autocommit()):
+            connection.commit()
 
 
-def describe(error: Exception) -> str:
-    """Return an error's type and first line. A database's further lines can quote a row, and so a task's arguments."""
-    first_line, _, _ = str(error).partition("\n")
-    return f"{type(error).__name__}: {first_line}"
+class DjangoStore:
+    """The `Store` of a site."""
+
+    log = SafeLogger("shampoo_queue.django")
+
+    def run[T](self, work: Callable[[Sequence[Table]], T]) -> T:
+        try:
+            return work(list_tables())
+        finally:
+            with suppress(Error):
+                connections.close_all()  # this thread's, so that it takes none from a pool between sweeps
+
+    def alert(self, problem: str) -> None:
+        self.log.error("%s", problem)
+        admin_log.error("%s", problem)
 
 
-def iterate(rows: QuerySet) -> Iterator[OutboxRow]:
-    """Read rows one at a time, because each may hold 1 MiB, and may be sent or locked while we send the others."""
-    row = rows.first()
-    while row:
-        yield row
-        row = rows.filter(id__gt=row.id).first()
+STORE = DjangoStore()
 
 
-def select_due(database: str, destination: Destination, min_age: timedelta) -> QuerySet:
-    """Return the rows that nobody has locked, other than new ones that nobody has tried to send."""
-    is_left = Q(attempts__gt=0) | Q(created_at__lte=Now() - min_age)
-    return select(database, destination).filter(is_left, locked_until__lte=Now())
-
-
-def select_smaller(rows: QuerySet, row: OutboxRow) -> QuerySet:
-    """Return those of the rows whose job is smaller than this one's."""
-    return rows.alias(size=Length("job")).filter(size__lt=len(row.job))
-
-
-def is_committed(row: OutboxRow) -> bool:
-    """Return whether each of the task's other databases has its row too."""
-    others = [database for database in row.databases if database != row.database]
-    return all(has_table(database) and select(database).filter(job_id=row.job_id).exists() for database in others)
-
-
-def lock(database: str, job_id: str, attempts: int, duration: timedelta) -> bool:
-    """Lock a row, and count an attempt. Return False if another sender has done so since ``attempts`` was read.
-
-    The lock is a column, and no transaction stays open. On SQLite, one would block every writer while Redis is slow.
-    """
-    row = select(database).filter(job_id=job_id, attempts=attempts)
-    return bool(row.update(attempts=attempts + 1, locked_until=Now() + duration))
-
-
-def unlock(database: str, job_id: str, after: timedelta = timedelta(), **fields: Any) -> None:
-    """Let any sender take a row, at once or after a pause."""
-    select(database).filter(job_id=job_id).update(locked_until=Now() + after, **fields)
-
-
-def delete(databases: Sequence[str], job_id: str) -> int:
-    """Delete a task's rows, and return their number. It sends no `post_delete`, for the reason given in `insert`."""
-    return sum(
-        _model().objects.filter(database=database, job_id=job_id)._raw_delete(database)  # noqa: SLF001
-        for database in databases
-    )
+def list_tables() -> list[DjangoTable]:
+    """Return the table of each database that may have one."""
+    return [DjangoTable(alias) for alias in find_layout().outboxes]

@@ -14,7 +14,7 @@ from shampoo_queue.contract import AttemptError, JobInfo, safe_name
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.django.compat import TaskApi, api_of
 from shampoo_queue.django.discovery import find_task, safe_exception_path
-from shampoo_queue.django.pending import PendingJob
+from shampoo_queue.outbox.pending import PendingJob
 from shampoo_queue.util.reading import BYTE_ORDER_MARK
 
 MAX_PATH_LENGTH = 1000

@@ -1,44 +1,230 @@
-"""Run a function once the open transactions of all databases have committed."""
+"""Let jobs follow the open transactions of all of a site's databases."""
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from contextlib import nullcontext
+from functools import cache, partial
+from itertools import starmap
 from typing import Any
 
-from django.db import connections
+from asgiref.sync import AsyncToSync, sync_to_async
+from django.apps import apps
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
+
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.django.databases import APP_NAME, find_layout
+from shampoo_queue.django.outbox_table import STORE, DjangoStore, DjangoTable
+from shampoo_queue.outbox.outbox import Outbox
+from shampoo_queue.outbox.shipment import Shipment
+
+NO_OUTBOX = (
+    "a database has autocommit off, so only the outbox can tell whether its transaction commits. Add "
+    "'shampoo_queue.django' to INSTALLED_APPS and migrate each database that is in a transaction, or use atomic()"
+)
 
 
-def list_open_transactions() -> list[str]:
-    """Return the aliases of this thread's databases that are in an `atomic` block."""
-    return [connection.alias for connection in connections.all(initialized_only=True) if connection.in_atomic_block]
+class DjangoTransaction:
+    """The `Transaction` of this thread. Get it from `find_transaction`.
 
-
-def after_commits(aliases: Sequence[str], function: Callable[[], None]) -> None:
-    """Call a function when the last of these databases has committed, or never if one rolls back.
-
-    Django forgets a callback when the savepoint in which it was added is rolled back, so that counts too.
-    If the function raises, so does the end of the `atomic` block.
+    Args:
+        hooks: By the alias of each database in a transaction, what registers a callback for its commit.
+        is_test: Whether the jobs go to a test's queue.
     """
-    waiting = set(aliases)
 
-    def committed(alias: str, callbacks: list[Any]) -> None:
-        waiting.discard(alias)
-        if waiting:
+    def __init__(self, hooks: dict[str, Callable[[Callable[[], None]], None]], *, is_test: bool) -> None:
+        self._hooks = hooks
+        self._is_test = is_test
+
+    def add(self, shipment: Shipment, then: Callable[[], object] = lambda: None) -> None:
+        """See `Transaction.add`. ``then`` is called once the jobs are sent or left to the sweeps.
+
+        Raises:
+            ConfigurationError: Autocommit is off, and a database has no outbox.
+        """
+        outbox = shipment.outbox
+        databases = [alias for alias in self._hooks if alias not in find_layout().replicas]
+        saved = _save(outbox, shipment, databases) if outbox else []
+        # Django calls nothing at a `commit()` with autocommit off, so the sweeps send such jobs.
+        if any(_is_manual(connections[alias]) for alias in databases) and not self._is_test:
+            if not (outbox and saved == databases):
+                raise ConfigurationError(NO_OUTBOX)
+            shipment.is_open = lambda: None
+            outbox.sweeper.wake_if_due()
+            then()
             return
-        try:
-            function()
-        except Exception as error:
-            # Django skips the remaining callbacks after an exception, so raise it from a new, last one. That works if
-            # Django is taking the callbacks off this list. It uses a copy after the rollback of a savepoint.
-            if any(callback is ours[alias] for _, callback, _ in callbacks):
-                raise
-            callbacks.append((set(), partial(_raise, error), False))
 
-    ours: dict[str, Callable[[], None]] = {}
-    for alias in aliases:
-        connection = connections[alias]
-        ours[alias] = partial(committed, alias, connection.run_on_commit)
-        connection.on_commit(ours[alias])
+        def send() -> None:
+            shipment.is_committed = True
+            if outbox and saved:
+                shipment.is_sent = _send_saved(outbox, shipment.job_ids, databases, saved)
+            else:
+                shipment.create_unsaved(STORE.log)
+            then()
+
+        shipment.is_open = self._after_commits(send)
+
+    async def aadd(self, shipment: Shipment) -> None:
+        await sync_to_async(self.add)(shipment)
+
+    def _after_commits(self, function: Callable[[], None]) -> Callable[[], bool]:
+        """Call a function when the last database has committed, or never if one rolls back. Return whether one is open.
+
+        Django forgets a callback when the `atomic` block in which it was added is rolled back, so that counts too.
+        If the function raises, so does the end of the `atomic` block.
+        """
+        waiting = {alias: connections[alias] for alias in self._hooks}
+
+        def committed(alias: str, callbacks: list[Any]) -> None:
+            waiting.pop(alias, None)
+            if waiting:
+                return
+            try:
+                function()
+            except Exception as error:
+                # Django skips the remaining callbacks after an exception, so raise it from a new, last one. That works
+                # if Django is taking the callbacks off this list. It uses a copy after the rollback of a savepoint.
+                if connections[alias].in_atomic_block or _has_callback(callbacks, ours[alias]):
+                    raise
+                callbacks.append((set(), partial(_raise, error), False))
+
+        ours = {alias: partial(committed, alias, connection.run_on_commit) for alias, connection in waiting.items()}
+        for alias, hook in self._hooks.items():
+            hook(ours[alias])
+        # Django only appends to this list, and replaces it at a commit and at any rollback. That saves most searches.
+        lists = {alias: connection.run_on_commit for alias, connection in waiting.items()}
+
+        def is_open(alias: str, connection: Any) -> bool:
+            callbacks = connection.run_on_commit
+            if callbacks is lists[alias] or _has_callback(callbacks, ours[alias]):
+                lists[alias] = callbacks
+                return True
+            return False
+
+        return lambda: any(starmap(is_open, list(waiting.items())))
+
+
+def find_transaction(*, is_test: bool, skips_test_case: bool = False) -> DjangoTransaction | None:
+    """Return this thread's open transactions, if it has any.
+
+    Args:
+        is_test: Whether the jobs go to a test's queue.
+        skips_test_case: Whether the transaction that `TestCase` opens around a test does not count.
+    """
+    hooks: dict[str, Callable[[Callable[[], None]], None]] = {}
+    open_connections = connections.all(initialized_only=True)
+    if not connections.settings[DEFAULT_DB_ALIAS]["AUTOCOMMIT"]:  # it is in a transaction even before its first query
+        open_connections.append(connections[DEFAULT_DB_ALIAS])
+    for connection in open_connections:
+        blocks = connection.atomic_blocks if connection.in_atomic_block else []
+        if skips_test_case and blocks and blocks[0]._from_testcase:  # noqa: SLF001
+            # Each block after the first has an entry in `savepoint_ids`. One with None cannot be rolled back by itself.
+            inner = zip(blocks[1:], connection.savepoint_ids, strict=True)
+            if savepoint := next((sid for block, sid in inner if sid and not block._from_testcase), None):  # noqa: SLF001
+                hooks[connection.alias] = partial(_on_release, connection, savepoint)
+        elif _is_manual(connection):
+            if connection.alias not in find_layout().replicas:
+                hooks[connection.alias] = partial(_on_commit, connection)
+        elif blocks:
+            hooks[connection.alias] = partial(_on_commit, connection)
+    return DjangoTransaction(hooks, is_test=is_test) if hooks else None
+
+
+def find_sync_caller() -> Callable[..., Any] | None:
+    """Return `sync_to_async` if `async_to_sync` runs this coroutine. Only then can it be inside a transaction."""
+    return sync_to_async if getattr(AsyncToSync.executors, "current", None) else None
+
+
+def find_store() -> DjangoStore | None:
+    """Return the site's `Store`, if our app is installed."""
+    return STORE if apps.apps_ready and apps.is_installed(APP_NAME) else None
+
+
+def _is_manual(connection: Any) -> bool:
+    """Return whether a connection has autocommit off, other than because of `atomic`."""
+    if connection.in_atomic_block:
+        return not connection.commit_on_exit
+    if connection.connection is None:
+        return connection.alias == DEFAULT_DB_ALIAS and not connection.settings_dict["AUTOCOMMIT"]
+    return not connection.autocommit
+
+
+def _save(outbox: Outbox, shipment: Shipment, databases: Sequence[str]) -> list[str]:
+    """Write the jobs in the transactions of these databases. Return those that took them."""
+    columns = outbox.build_rows(shipment.jobs)
+    saved = []
+    for alias in databases:
+        if alias not in find_layout().outboxes or connections[alias].needs_rollback:
+            continue
+        if problem := DjangoTable(alias).insert(columns, databases):
+            _warn_of_table(alias, problem)
+        else:
+            saved.append(alias)
+    if saved:
+        shipment.note_saved()
+    return saved
+
+
+def _send_saved(outbox: Outbox, job_ids: Sequence[str], databases: Sequence[str], saved: Sequence[str]) -> bool:
+    tables = [DjangoTable(alias, is_known=True) for alias in saved]
+    if saved != databases:
+        # Senders learn of a commit from its row, so tell them not to wait for a database that has none.
+        try:
+            for table in tables:
+                for job_id in job_ids:
+                    table.update({"databases": saved}, job_id=job_id)
+        except Exception as error:
+            outbox.leave(error)
+            return False
+    return outbox.send_committed(tables, job_ids)
+
+
+def _on_commit(connection: Any, callback: Callable[[], None]) -> None:
+    """Register a callback. With autocommit off, Django takes it only in a block, and calls it when that is on again."""
+    with nullcontext() if connection.in_atomic_block else transaction.atomic(connection.alias, savepoint=False):
+        connection.on_commit(callback)
+
+
+def _on_release(connection: Any, savepoint: str, callback: Callable[[], None]) -> None:
+    """Register a callback for the end of an `atomic` block, which inside a `TestCase` only releases a savepoint."""
+    connection.on_commit(callback)
+    release = connection.ops.savepoint_commit_sql(savepoint)
+    watcher = next((each for each in connection.execute_wrappers if getattr(each, "release", "") == release), None)
+    if watcher is None:
+        watcher = _ReleaseWatcher(release)
+        connection.execute_wrappers.insert(0, watcher)  # first, because an `execute_wrapper` block removes the last
+    watcher.callbacks.add(callback)
+
+
+class _ReleaseWatcher:
+    """An execute wrapper that calls some of the `on_commit` callbacks early, unless a rollback has removed them."""
+
+    def __init__(self, release: str) -> None:
+        self.release = release
+        self.callbacks: set[Callable[[], None]] = set()
+
+    def __call__(self, execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Any) -> Any:
+        result = execute(sql, params, many, context)
+        if sql == self.release:
+            connection = context["connection"]
+            connection.execute_wrappers.remove(self)
+            due = [callback for _, callback, _ in connection.run_on_commit if callback in self.callbacks]
+            connection.run_on_commit = [entry for entry in connection.run_on_commit if entry[1] not in self.callbacks]
+            for callback in due:
+                callback()
+        return result
+
+
+def _has_callback(callbacks: Sequence[Any], ours: Callable[[], None]) -> bool:
+    return any(callback is ours for _, callback, _ in callbacks)
 
 
 def _raise(error: Exception) -> None:
     raise error
+
+
+@cache
+def _warn_of_table(database: str, problem: str) -> None:
+    STORE.log.warning(
+        "cannot write to the outbox of database %s, so a crash can lose jobs. Has 'manage.py migrate' run there? %s",
+        database,
+        problem,
+    )

@@ -13,6 +13,7 @@ from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import CallError, InvalidArgument, NotFound, Unauthenticated
 from shampoo_queue.contract.replies import encode_reply
 from shampoo_queue.contract.strict_json import parse_object
+from shampoo_queue.operations import outbox  # noqa: F401  the import adds its operations to the allowlist
 from shampoo_queue.operations.calls.arguments import cut_detail
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, IDENTIFY, MAX_WAIT_SECONDS, OPERATIONS

@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl, urlencode
 _NO_SPAN = nullcontext()
 _api: Any = None
 _next_check_at = 0.0
-_MAX_CONTEXT_BYTES = 1024  # the limit of a job's stored context; must match MAX_TRACE_BYTES in options.lua
+MAX_CONTEXT_BYTES = 1024  # the limit of a job's stored context; must match MAX_TRACE_BYTES in options.lua
 MAX_FIELDS_BYTES = 512  # for the fields of enqueue hooks; the rest is left for OpenTelemetry's context
 _FIELD_PREFIX = "x."  # keeps the fields of hooks apart from those of OpenTelemetry
 _TRACE_HEADERS = (b"traceparent", b"tracestate")
@@ -87,7 +87,7 @@ def export_context(encoded_fields: str = "") -> str:
     carrier: dict[str, str] = {}
     inject(carrier)
     text = _join(encoded_fields, urlencode(carrier))
-    if len(text) > _MAX_CONTEXT_BYTES:
+    if len(text) > MAX_CONTEXT_BYTES:
         return _join(encoded_fields, urlencode({"traceparent": carrier.get("traceparent", "")}))
     return text
 

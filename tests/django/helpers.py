@@ -1,18 +1,22 @@
 """A Django project inside the test process."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from importlib import import_module
 from typing import Any
 
 from django.core.management import call_command
+from django.db import transaction
 from django.test import override_settings
 
 from shampoo_queue import Client
 from shampoo_queue.django.backend import _shared_outbox
-from shampoo_queue.django.outbox import Outbox
+from shampoo_queue.outbox.outbox import Outbox
 from tests.support.cli import restore_process_state
 from tests.support.queue import Queue
 
+ALIASES = ("default", "other")
 BACKEND = "shampoo_queue.django.ShampooBackend"
 IMMEDIATE = {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"}
 
@@ -23,6 +27,23 @@ def backends(queues: tuple[str, ...] = ("default", "mail"), **options: Any) -> d
     """Return a value for TASKS, with two backends of ours and one of Django's."""
     ours = {"BACKEND": BACKEND, "QUEUES": queues, "OPTIONS": options}
     return {"default": ours, "second": ours, "immediate": IMMEDIATE}
+
+
+def _fail() -> None:
+    raise InterruptedError
+
+
+@contextmanager
+def commit_without_sending(*aliases: str) -> Iterator[None]:
+    """Commit, and skip the callbacks that the block adds, as a crash would."""
+    alias, *inner = aliases or ["default"]
+    with suppress(InterruptedError), transaction.atomic(using=alias):
+        transaction.on_commit(_fail, using=alias)
+        if inner:
+            with commit_without_sending(*inner):
+                yield
+        else:
+            yield
 
 
 @dataclass

@@ -13,7 +13,7 @@ from django.db import transaction
 from django.test.utils import CaptureQueriesContext, setup_test_environment, teardown_test_environment
 
 from scripts.generate import ROOT
-from shampoo_queue.django import outbox_table
+from shampoo_queue.django.outbox_table import DjangoTable
 from tests.django.helpers import Site
 from tests.project.docs.pages import find_block
 from tests.support.queue import Queue
@@ -59,7 +59,7 @@ def test_task_runs_only_in_the_tests_own_worker(site: Site, monkeypatch: pytest.
 
 @pytest.mark.usefixtures("_under_test")
 def test_checks_make_no_query() -> None:
-    with patch.object(outbox_table, "has_table", side_effect=AssertionError("this test forbids queries")):
+    with patch.object(DjangoTable, "exists", side_effect=AssertionError("this test forbids queries")):
         assert not checks.run_checks()
 
 

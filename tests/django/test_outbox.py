@@ -1,5 +1,6 @@
-"""The outbox, on SQLite and on PostgreSQL."""
+"""The outbox, on SQLite, PostgreSQL and MariaDB."""
 
+import itertools
 import json
 import logging
 import signal
@@ -7,38 +8,42 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from io import StringIO
 from pathlib import Path
 from threading import Event
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock, patch
 
 import pytest
 from django.core import checks
 from django.core.management import CommandError, call_command
-from django.db import connections, transaction
+from django.db import DatabaseError, connections, transaction
 from django.db.models import F
 from django.db.models.signals import post_delete, post_save
 from django.test import override_settings
+from django.test.utils import CaptureQueriesContext
 from django.utils.log import AdminEmailHandler
 
 from scripts.generate import ROOT
 from shampoo_queue import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Denied, Unavailable
-from shampoo_queue.django import outbox_table
 from shampoo_queue.django.compat import DJANGO_API
-from shampoo_queue.django.pending import PendingJob
-from tests.django.helpers import Site, api, backends
-from tests.support.postgres import run_postgres
-from tests.support.servers import HOST, Server, valkey, wait_until
+from shampoo_queue.django.databases import get_model
+from shampoo_queue.django.outbox_table import DjangoTable
+from shampoo_queue.operations.outbox import SeededJob, create_seeded
+from shampoo_queue.outbox import pending
+from tests.django.helpers import ALIASES, Site, api, backends, commit_without_sending
+from tests.support.servers import Server, valkey, wait_until
 
 pytestmark = pytest.mark.usefixtures("databases")
 
-ALIASES = ("default", "other")
 CRASH = """
 import json, os, signal, sys
+if "mysql" in sys.argv[1]:
+    __import__("pymysql").install_as_MySQLdb()
 import django
 from django.conf import settings
 from django.db import transaction
@@ -53,65 +58,12 @@ with transaction.atomic():
 """
 
 
-@pytest.fixture(scope="module", params=["sqlite", pytest.param("postgresql", marks=pytest.mark.integration)])
-def database_settings(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, _django: None
-) -> Iterator[dict[str, Any]]:
-    if request.param == "sqlite":
-        folder = tmp_path_factory.mktemp("databases")
-        options = {"transaction_mode": "IMMEDIATE", "timeout": 20, "init_command": "PRAGMA synchronous = OFF"}
-        yield {alias: {"NAME": str(folder / alias), "OPTIONS": options} for alias in ALIASES}
-        return
-    import psycopg
-
-    with run_postgres("site") as port:
-        with psycopg.connect(host=HOST, port=port, user="site", dbname="postgres", autocommit=True) as connection:
-            for alias in ALIASES:
-                connection.execute(f'CREATE DATABASE "{alias}"')
-        server = {"ENGINE": "django.db.backends.postgresql", "HOST": HOST, "PORT": port, "USER": "site"}
-        yield {alias: server | {"NAME": alias} for alias in ALIASES}
-
-
-@pytest.fixture
-def databases(site: Site, database_settings: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Replace the in-memory databases, which other threads and processes cannot see."""
-    monkeypatch.setattr("shampoo_queue.django.sweeper.POLL_SECONDS", 0.02)
-    originals = {alias: connections[alias] for alias in ALIASES}
-    for alias in ALIASES:
-        monkeypatch.setitem(connections.settings, alias, connections.settings[alias] | database_settings[alias])
-        del connections[alias]
-        call_command("migrate", database=alias, verbosity=0)
-    yield
-    site.stop_sweeping()
-    for alias, original in originals.items():
-        call_command("migrate", "shampoo", "zero", database=alias, verbosity=0)
-        connections[alias].close()
-        connections[alias] = original
-
-
 @pytest.fixture
 def server(site: Site, tmp_path: Path) -> Iterator[Server]:
     """The site's own Redis, which the test may kill."""
     with Server(valkey(), tmp_path / "redis", "--appendonly", "yes", "--appendfsync", "always") as server:
         site.configure(url=server.url, principal=None, retry_seconds=0)
         yield server
-
-
-def fail() -> None:
-    raise InterruptedError
-
-
-@contextmanager
-def commit_without_sending(*aliases: str) -> Iterator[None]:
-    """Commit, and skip the callbacks that the block adds, as a crash would."""
-    alias, *inner = aliases or ["default"]
-    with suppress(InterruptedError), transaction.atomic(using=alias):
-        transaction.on_commit(fail, using=alias)
-        if inner:
-            with commit_without_sending(*inner):
-                yield
-        else:
-            yield
 
 
 def list_outbox() -> list[dict[str, Any]]:
@@ -127,7 +79,8 @@ def wait_until_sent() -> None:
 def pass_time(**duration: float) -> None:
     delta = timedelta(**duration)
     for alias in ALIASES:
-        outbox_table.select(alias).update(created_at=F("created_at") - delta, locked_until=F("locked_until") - delta)
+        rows = get_model().objects.using(alias)
+        rows.update(created_at=F("created_at") - delta, locked_until=F("locked_until") - delta)
 
 
 def sweep() -> None:
@@ -193,7 +146,7 @@ def test_closed_idle_connection_delays_no_task(site: Site, server: Server) -> No
 
 def test_one_request_at_most_waits_for_an_unreachable_queue(site: Site) -> None:
     with (
-        patch.object(PendingJob, "create", side_effect=Unavailable()) as create,
+        patch.object(pending, "create_seeded", side_effect=Unavailable()) as create,
         patch.object(api.default_task_backend.outbox(), "sweeper"),
     ):
         for _ in range(3):
@@ -235,7 +188,7 @@ def test_next_producer_sends_what_is_left(site: Site) -> None:
 def test_crash_between_the_job_and_the_delete_makes_no_second_job(site: Site) -> None:
     with commit_without_sending():
         result = site.tasks.echo.enqueue()
-    with patch.object(outbox_table, "delete", side_effect=SystemExit), pytest.raises(SystemExit):
+    with patch.object(DjangoTable, "delete", side_effect=SystemExit), pytest.raises(SystemExit):
         sweep()
     site.work()
     assert len(list_outbox()) == 1  # it is still locked
@@ -247,11 +200,15 @@ def test_crash_between_the_job_and_the_delete_makes_no_second_job(site: Site) ->
 def test_row_has_one_sender_and_its_lock_blocks_no_writer(site: Site) -> None:
     is_sending, may_finish = Event(), Event()
 
-    def send_slowly(_client: object) -> None:
+    def send_slowly(*_arguments: object) -> dict[str, Any]:
         is_sending.set()
         may_finish.wait()
+        return {}
 
-    with patch.object(PendingJob, "create", side_effect=send_slowly) as create, ThreadPoolExecutor(1) as executor:
+    with (
+        patch("shampoo_queue.outbox.sender.create_jobs", side_effect=send_slowly) as create,
+        ThreadPoolExecutor(1) as executor,
+    ):
 
         def start_a_rival() -> None:
             executor.submit(sweep)
@@ -357,25 +314,23 @@ def test_rejected_row_stays_is_reported_once_and_blocks_no_other(site: Site, sen
 
 
 def test_large_row_that_a_proxy_drops_blocks_no_smaller_one(site: Site) -> None:
-    create = PendingJob.create
-
-    def drop_if_large(job: PendingJob, client: Any) -> None:
-        if len(job.payload) > 1000:
+    def drop_if_large(caller: Any, jobs: list[SeededJob]) -> Any:
+        if sum(len(job.arguments["payload"]) for job in jobs) > 1000:
             raise Unavailable
-        create(job, client)
+        return create_seeded(caller, jobs)
 
     with commit_without_sending():
         results = [site.tasks.echo.enqueue("x" * size) for size in (3000, 1, 2000, 2000, 2)]
-    with patch.object(PendingJob, "create", drop_if_large):
+    with patch.object(pending, "create_seeded", drop_if_large):
         sweep()
     assert list_job_ids(site) == sorted([results[1].id, results[4].id])
-    assert [row["attempts"] for row in list_outbox()] == [1, 1, 0]
+    assert [row["attempts"] for row in list_outbox()] == [2, 2, 1]  # all were first tried together
 
 
 def test_damaged_row_blocks_no_other_and_can_be_discarded(site: Site) -> None:
     with commit_without_sending():
         damaged = site.tasks.echo.enqueue()
-        outbox_table.select("default").update(job="{}")
+        get_model().objects.update(job="{}")
         whole = site.tasks.echo.enqueue()
     sweep()
     assert list_job_ids(site) == [whole.id]
@@ -434,7 +389,7 @@ def test_check_warns_until_the_migration_has_run(site: Site) -> None:
         call_command("migrate", "shampoo", "zero", database=alias, verbosity=0)
     assert "Run 'manage.py migrate --database default'." in list_warnings()
     assert len(list_warnings(*ALIASES)) == 2
-    with override_settings(DATABASE_ROUTERS=[Mock(allow_migrate=lambda alias, *_, **__: alias == "other")]):
+    with override_settings(DATABASE_ROUTERS=[SimpleNamespace(allow_migrate=lambda alias, *_, **__: alias == "other")]):
         assert list_warnings(*ALIASES) == ["Run 'manage.py migrate --database other'."]
     site.configure(enqueue_on_commit=False)
     assert list_warnings(*ALIASES) == []
@@ -460,9 +415,8 @@ def test_missing_table_leaves_the_transaction_usable(site: Site) -> None:
 
 def test_read_only_transaction_stays_usable(site: Site) -> None:
     connection = connections["default"]
-    read_only = {"sqlite": "PRAGMA query_only = ON", "postgresql": "SET TRANSACTION READ ONLY"}
     with closing(connection), transaction.atomic(), connection.cursor() as cursor:
-        cursor.execute(read_only[connection.vendor])
+        cursor.execute("PRAGMA query_only = ON" if connection.vendor == "sqlite" else "SET TRANSACTION READ ONLY")
         result = site.tasks.echo.enqueue()
         cursor.execute("SELECT 1")
     assert list_job_ids(site) == [result.id]
@@ -541,3 +495,126 @@ def test_rows_send_no_model_signals(site: Site) -> None:
     with transaction.atomic():
         site.tasks.echo.enqueue()
     assert (senders, list_outbox()) == ([], [])
+
+
+def test_any_text_survives_the_character_set(site: Site) -> None:
+    text = "Łukasz 🧴" * 20_000  # also more than MySQL's TEXT holds
+    site.queue.shampoo.registry.grant("web", "Łódź")
+    site.configure(project="Łódź")
+    with commit_without_sending():
+        site.tasks.echo.enqueue(text)
+    site.work()
+    assert site.tasks.calls == [(text,)]
+
+
+def test_migration_keeps_a_row_of_a_project_outside_ascii(site: Site) -> None:
+    site.queue.shampoo.registry.grant("web", "café")
+    site.configure(project="café")
+    with commit_without_sending():
+        site.tasks.echo.enqueue()
+    get_model().objects.update(project="café")
+    call_command("migrate", "shampoo", "0001", verbosity=0)
+    call_command("migrate", verbosity=0)
+    site.work()
+    assert site.tasks.calls == [()]
+
+
+@pytest.mark.parametrize("in_block", [False, True])
+def test_connection_with_autocommit_off_is_in_a_transaction(site: Site, in_block: bool) -> None:
+    transaction.set_autocommit(False)
+    for end in (transaction.rollback, transaction.commit, transaction.rollback):
+        site.tasks.echo.enqueue(end.__name__)
+        if in_block:
+            with transaction.atomic():
+                site.tasks.echo.enqueue(end.__name__)
+        end()
+    transaction.set_autocommit(True)
+    site.work()
+    assert site.tasks.calls == [("commit",)] * (1 + in_block)
+
+
+def test_setting_that_turns_autocommit_off_counts_and_stops_no_sweep(site: Site) -> None:
+    connection = connections["default"]
+    connection.close()
+    with patch.dict(connection.settings_dict, AUTOCOMMIT=False), closing(connection):
+        for end in (transaction.rollback, transaction.commit):
+            site.tasks.echo.enqueue(end.__name__)
+            end()
+        site.work()
+    assert (site.tasks.calls, list_outbox()) == ([("commit",)], [])
+
+
+def test_autocommit_off_without_the_table_is_refused(site: Site) -> None:
+    call_command("migrate", "shampoo", "zero", verbosity=0)
+    transaction.set_autocommit(False)
+    with closing(connections["default"]), pytest.raises((ConfigurationError, DatabaseError)):
+        site.tasks.echo.enqueue()
+    assert list_job_ids(site) == []
+
+
+@pytest.mark.parametrize("rolled_back", ALIASES)
+def test_task_is_sent_only_if_each_of_its_rows_exists(site: Site, rolled_back: str) -> None:
+    with transaction.atomic(), transaction.atomic("other"):
+        savepoint = transaction.savepoint_create(rolled_back)
+        site.tasks.echo.enqueue()
+        transaction.savepoint_rollback(savepoint, rolled_back)
+    sweep()
+    assert list_job_ids(site) == []
+
+
+@pytest.mark.parametrize("replica", ["mirror", "routed", "one of several"])
+def test_replica_gets_no_write(site: Site, replica: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    reads = itertools.cycle(["other"] if replica == "routed" else ["default"] * 4 + ["other"])
+    router = SimpleNamespace(db_for_read=lambda *_, **__: next(reads))
+    if replica == "mirror":
+        monkeypatch.setitem(connections.settings["other"]["TEST"], "MIRROR", "default")
+        router = SimpleNamespace(identity=object())
+    with override_settings(DATABASE_ROUTERS=[router]), CaptureQueriesContext(connections["other"]) as queries:
+        with commit_without_sending(*ALIASES):
+            site.tasks.echo.enqueue()
+        assert not any("outbox" in query["sql"] for query in queries)
+        site.work()
+    assert site.tasks.calls == [()]
+    assert not get_model("OutboxQueue").objects.using("other").exists()
+
+
+@pytest.mark.parametrize("has_own_table", [False, True])
+def test_row_of_a_tenants_request_goes_where_the_sweeps_read(site: Site, has_own_table: bool) -> None:
+    connection = connections["default"]
+    if connection.vendor != "postgresql":
+        pytest.skip("only PostgreSQL has a search path")
+    router = SimpleNamespace(allow_migrate=lambda alias, *_, **__: not hasattr(connections[alias], "tenant"))
+    with connection.cursor() as cursor:
+        cursor.execute("DROP SCHEMA IF EXISTS acme CASCADE; CREATE SCHEMA acme; SET search_path = acme, public")
+        if has_own_table:
+            cursor.execute("CREATE TABLE acme.shampoo_outbox (LIKE public.shampoo_outbox INCLUDING ALL)")
+    with (
+        closing(connection),
+        override_settings(DATABASE_ROUTERS=[router]),
+        patch.object(connection, "tenant", "acme", create=True),
+        patch.dict("shampoo_queue.django.databases._schemas", clear=True),
+    ):
+        with transaction.atomic():
+            sent = site.tasks.echo.enqueue()
+        with commit_without_sending():
+            site.tasks.echo.enqueue()
+        assert list_job_ids(site) == [sent.id]
+    site.work()
+    assert site.tasks.calls == [(), ()]
+
+
+def test_rows_stay_with_their_queue_until_another_adopts_them(
+    site: Site, server: Server, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.work()
+    with commit_without_sending():
+        site.tasks.echo.enqueue("queue known")
+        site.tasks.echo.enqueue("queue unknown")
+    get_model().objects.filter(job__contains="unknown").update(queue_id="")
+    site.configure()  # the same profile on another server
+    site.work()
+    assert (site.tasks.calls, len(list_outbox())) == ([], 2)
+    assert "belongs to another queue" in caplog.text and "manage.py shampoo_outbox --adopt" in caplog.text
+    call_command("shampoo_outbox", "--adopt", stdout=StringIO())
+    site.work()
+    assert sorted(site.tasks.calls) == [("queue known",), ("queue unknown",)]

@@ -43,7 +43,7 @@ def find_examples(page: str, heading: str) -> list[str]:
 EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER = find_examples(TESTING_PAGE, "Run Django tasks eagerly")
 CONTEXT_TASK, CONTEXT_CALLS = find_examples(CELERY_PAGE, "Call a task that takes a context")
 PROGRESS_TASK, PROGRESS_VIEW = find_examples(CELERY_PAGE, "Show progress in a view")
-(SET_PRICE,) = find_examples(SAFE_JOBS_PAGE, "Enqueue after the commit")
+_, SET_PRICE = find_examples(SAFE_JOBS_PAGE, "Enqueue in the transaction")
 (LOCKED_TASK,) = find_examples(SAFE_JOBS_PAGE, "Give locks a timeout")
 (ALIAS,) = find_examples(SAFE_JOBS_PAGE, "Rename or move a Django task")
 (RENAMED_CRON_TASK,) = find_examples(SAFE_JOBS_PAGE, "Rename a scheduled Django task")

@@ -19,6 +19,7 @@ INTEGRATION = {
     "pg_config": "postgresql",
     "pgbouncer": "pgbouncer",
     "python3.11": "python3.11",  # as the older Python of a user's project
+    "mariadbd": "mariadb-server-core",
     "bash": "bash",
     "setsid": "util-linux",
     "timeout": "coreutils",

@@ -8,6 +8,7 @@ local Batches = require('engine.store.batches')
 local Records = require('engine.store.records')
 
 local call = redis.call
+local COMMITTED = '0' -- in place of a fence, for a job from an outbox
 local Filling = {}
 
 -- Whether `fence` is that of the job's current run. A run that has lost its lease must not add to the batch, because
@@ -18,11 +19,15 @@ end
 
 -- Returns the batch if the caller may fill it, or nil and an error. Returns neither for a batch that the caller cannot
 -- see, because a filler may also create ordinary jobs on another queue.
-function Filling.check(ctx, batch_id, fence)
+function Filling.check(ctx, batch_id, fence, is_new_job)
   ctx.has_wildcard = Auth.granted(ctx, '*')
   local batch = Batches.get_visible(ctx, batch_id)
   if not (batch and ctx.conductor and Auth.granted(ctx, batch.project)) then
     return nil
+  end
+  -- An outbox may send a job after the run that committed it has ended, even after the filler has completed.
+  if is_new_job and fence == COMMITTED then
+    return batch.filler and batch
   end
   if not Filling.is_current_run(ctx, batch.filler and Records.read(ctx, batch.filler), fence) then
     return nil, 'LEASE_EXPIRED'
@@ -38,7 +43,8 @@ function Filling.find(ctx, option)
     return nil, 'INVALID_ARGUMENT options'
   end
   if not (ctx.fill and ctx.fill.run == run) then
-    local batch, problem = Filling.check(ctx, run:match('(%S*) (%S*)'))
+    local batch_id, fence = run:match('(%S*) (%S*)')
+    local batch, problem = Filling.check(ctx, batch_id, fence, true)
     ctx.fill = { run = run, batch = batch, problem = problem }
   end
   local batch = ctx.fill.batch

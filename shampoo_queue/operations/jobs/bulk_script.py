@@ -169,7 +169,11 @@ class ScriptBulkCall(BulkCall[ScriptRequest]):
     def create(self, jobs: Iterable[Any]) -> Operation[list[Any]]:
         trace = self._caller.enqueue_hooks.export_context()
         seed_id = _seed_forwarded_jobs(self._caller)
-        parts = self._split(jobs, lambda job: encode_job(job, trace, seed_id), _measure_job)
+        return self.create_encoded(jobs, lambda job: encode_job(job, trace, seed_id))
+
+    def create_encoded[J](self, jobs: Iterable[J], encode: Callable[[J], ScriptArgs]) -> Operation[list[Any]]:
+        """Create jobs, each from the script arguments that `encode` returns for it."""
+        parts = self._split(jobs, encode, _measure_job)
         # Lazy, so that Redis creates the first jobs while the next are encoded.
         return self.send(CreateRequest(self._caller, items) for items in parts)
 

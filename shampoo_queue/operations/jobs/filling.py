@@ -45,8 +45,12 @@ class Fill:
     def note_error(self, key: str, error: ToolError) -> None:
         """Free the key of a job that was rejected, such as by a quota. Enqueueing it again is no second occurrence."""
         if not (error.resend or error.outcome_unknown):
-            with self._lock:
-                self._rejected[key.removeprefix(self._prefix).partition(".")[0]].append(key)
+            self.free_key(key)
+
+    def free_key(self, key: str) -> None:
+        """Give the key of a job that was not created to its next occurrence."""
+        with self._lock:
+            self._rejected[key.removeprefix(self._prefix).partition(".")[0]].append(key)
 
 
 def find_fill(options: Mapping[str, Any]) -> Fill | None:
@@ -67,3 +71,9 @@ def check_key(key: object) -> str:
     if isinstance(key, str) and _KEY.fullmatch(key):
         return key
     raise InvalidArgument("fill is set by app.batch(): leave it out")
+
+
+def drop_fence(key: str) -> str:
+    """Return the key for a job that was committed to an outbox, and so stays valid when its run has ended."""
+    batch_id, _fence, job = key.split()
+    return f"{batch_id} 0 {job}"

@@ -8,20 +8,19 @@ from pathlib import Path
 import pytest
 from fastapi.testclient import TestClient
 
-from examples import fastapi_app
 from scripts.generate import ROOT
 
 
-def test_fastapi_reports_the_status_and_then_the_result() -> None:
-    with fastapi_app.app.testing() as worker, TestClient(fastapi_app.api) as http:
+def test_fastapi_stores_a_document_with_its_job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DATABASE", str(tmp_path / "db.sqlite3"))
+    example = runpy.run_path(str(ROOT / "examples" / "fastapi_app.py"), run_name="fastapi_app")
+    with example["app"].testing() as worker, TestClient(example["api"]) as http:
         created = http.post("/reports", json={"text": "one two three"})
-        assert created.status_code == 202
-        url = f"/reports/{created.json()['job_id']}"
-        assert http.get(url).json() == created.json()
+        assert (created.status_code, created.json()) == (202, {"id": 1, "words": None})
+        assert http.get("/reports/1").json() == created.json()
         worker.drain()
-        assert http.get(url).json() == created.json() | {"status": "completed", "words": 3}
-        for job_id in ("unknown", fastapi_app.app.client.enqueue(kind="other").job_id):
-            assert http.get(f"/reports/{job_id}").status_code == 404
+        assert http.get("/reports/1").json() == {"id": 1, "words": 3}
+        assert http.get("/reports/2").status_code == 404
 
 
 def test_flask_enqueues_after_the_commit_and_runs_the_job_in_an_app_context(

@@ -96,6 +96,8 @@ def build_requests(
             "is_extension": True,
             "fill": "",
         },
+        "outbox.send.v1": {"jobs": [{"arguments": job | options, "id_seed": "s", "context": "x.a=b"}]},
+        "queue.identify.v1": {},
         "batch.create.v1": {"new_jobs": [job | options]},
         "worker.exchange.v1": {
             "outcomes": [stopped, released],

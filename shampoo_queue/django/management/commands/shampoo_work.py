@@ -54,7 +54,7 @@ class Command(BaseCommand):
         queue_names = sorted(set(options["queues"] or ()))
         _check_queues(backend, queue_names)
         limit = int(concurrency) if concurrency.isdecimal() else None
-        Selection(backend.alias, queue_names, limit, bool(options["burst"])).export()
+        Selection(backend.alias, queue_names, limit).export()
         # Force a new import. After an earlier `call_command`, the cached module would have that call's `Selection`.
         sys.modules.pop(ENTRY_MODULE, None)
         _export_import_path()

@@ -5,8 +5,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from django.db import Error, connections
-
 from shampoo_queue.util import trace
 
 POLL_SECONDS = 5.0
@@ -62,8 +60,6 @@ class Sweeper:
         while True:
             self._is_wanted = False
             has_rows = self._sweep()
-            with suppress(Error):
-                connections.close_all()  # this thread's, so that it takes none from a pool between sweeps
             if has_rows or self._is_wanted or self._is_permanent:
                 self._stopped.wait(POLL_SECONDS)
             with self._lock:

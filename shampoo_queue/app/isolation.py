@@ -1,4 +1,4 @@
-"""Keep the tasks of a site's tests away from its real workers."""
+"""Keep the tasks and jobs of a Django site's tests away from its real workers."""
 
 import os
 import shutil
@@ -29,6 +29,12 @@ def connect_to_test_queue(project: str | None) -> dict[str, Any]:
     project = Environment.read(project=project, token="").project or DEFAULT_NAME
     url = _set_up_project(os.getpid(), project)
     return {"url": url, "profile": TEST_NAME, "principal": TEST_NAME, "project": project, "durability": "memory"}
+
+
+def find_test_url() -> str:
+    """Return the URL of the queue that only this process uses."""
+    url, _ = _start_server(os.getpid())
+    return url
 
 
 @cache

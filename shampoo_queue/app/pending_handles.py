@@ -1,0 +1,137 @@
+"""`PendingHandle`: the handle of a job that was enqueued in a transaction."""
+
+import asyncio
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from math import inf
+from typing import Any
+
+from shampoo_queue.app.handles import JobHandle
+from shampoo_queue.contract import JobInfo
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, Unavailable
+from shampoo_queue.contract.option_types import Duration, to_seconds
+from shampoo_queue.operations.calls.arguments import is_number
+from shampoo_queue.outbox.shipment import Shipment
+from shampoo_queue.util.clock import now
+
+POLL_SECONDS = 0.25
+SENDER_SECONDS = 2.0  # how long a method without a timeout waits for a sender that has locked the job's row
+
+
+class PendingHandle[R](JobHandle[R]):
+    """Its methods first send the job if it is still in the outbox, and say why if the queue has no such job."""
+
+    def __init__(self, handle: JobHandle[R], shipment: Shipment, *, has_unique_key: bool) -> None:
+        vars(self).update(vars(handle))  # the class is frozen; the property hides the copy of `job_id`
+        self._own_id = handle.job_id
+        self._shipment = shipment
+        self._has_unique_key = has_unique_key
+        self._was_found = False
+
+    @property
+    def job_id(self) -> str:
+        """The job's ID. If this process finds the job to be a duplicate, it becomes that of the existing job."""
+        return self._shipment.duplicates.get(self._own_id, self._own_id)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, JobHandle) and self.job_id == other.job_id
+
+    __hash__ = JobHandle.__hash__
+
+    def __repr__(self) -> str:
+        return f"JobHandle(job_id={self.job_id!r})"
+
+    def result(self, timeout: Duration | None = None) -> R:
+        deadline = _find_deadline(timeout)
+        self._flush(deadline, TimeoutError)
+        with self._explaining():
+            return super().result(_find_rest(timeout, deadline))
+
+    async def aresult(self, timeout: Duration | None = None) -> R:
+        deadline = _find_deadline(timeout)
+        await self._aflush(deadline, TimeoutError)
+        with self._explaining():
+            return await super().aresult(_find_rest(timeout, deadline))
+
+    def info(self) -> JobInfo:
+        self._flush(now() + SENDER_SECONDS, JobNotFound)
+        with self._explaining():
+            return super().info()
+
+    async def ainfo(self) -> JobInfo:
+        await self._aflush(now() + SENDER_SECONDS, JobNotFound)
+        with self._explaining():
+            return await super().ainfo()
+
+    def cancel(self, reason: str = "cancelled") -> bool:
+        self._flush(now() + SENDER_SECONDS, JobNotFound)
+        with self._explaining():
+            return super().cancel(reason)
+
+    def send(self, name: str, value: Any = None) -> None:
+        self._flush(now() + SENDER_SECONDS, JobNotFound)
+        with self._explaining():
+            super().send(name, value)
+
+    async def asend(self, name: str, value: Any = None) -> None:
+        await self._aflush(now() + SENDER_SECONDS, JobNotFound)
+        with self._explaining():
+            await super().asend(name, value)
+
+    def _flush(self, deadline: float, error_type: type[Exception]) -> None:
+        while self._may_have_row() and self._stays_in_outbox(deadline, error_type):
+            time.sleep(POLL_SECONDS)
+
+    async def _aflush(self, deadline: float, error_type: type[Exception]) -> None:
+        while self._may_have_row() and await asyncio.to_thread(self._stays_in_outbox, deadline, error_type):
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _may_have_row(self) -> bool:
+        shipment = self._shipment
+        if shipment.is_open():
+            raise InvalidArgument(
+                f"job {self.job_id} is created when its transaction commits: use its handle after that, "
+                "or send it at once with options(on_commit=False)"
+            )
+        return shipment.is_saved and not (shipment.is_sent or self._was_found)
+
+    def _stays_in_outbox(self, deadline: float, error_type: type[Exception]) -> bool:
+        assert self._shipment.outbox
+        try:
+            row = self._shipment.outbox.send_now(self._own_id)
+            if row is None:
+                return False
+            reason = row.error or "it is being sent, or waits for another job there"
+        except Unavailable as error:
+            self._connection.client.grants()  # unlike the outbox, this waits for Redis as long as any other call does
+            reason = error.message
+        if now() >= deadline:
+            raise error_type(f"job {self.job_id} is still in the outbox: {reason}")
+        return True
+
+    @contextmanager
+    def _explaining(self) -> Iterator[None]:
+        try:
+            yield
+        except JobNotFound:
+            if self._was_found or self._shipment.is_sent:
+                raise
+            causes = "its transaction has not committed, or retention has deleted it"
+            if self._has_unique_key:
+                causes = f"it was a duplicate of a job with the same unique_key, {causes}"
+            raise JobNotFound(f"job {self.job_id} is in neither the queue nor the outbox: {causes}") from None
+        self._was_found = True
+
+
+def _find_deadline(timeout: Duration | None) -> float:
+    seconds = to_seconds(timeout)
+    if seconds is None:
+        return inf
+    return now() + (seconds if is_number(seconds) else 0)
+
+
+def _find_rest(timeout: Duration | None, deadline: float) -> Duration | None:
+    """Return what is left of a timeout. An invalid one is left for `JobHandle.result` to reject."""
+    seconds = to_seconds(timeout)
+    return max(round(deadline - now(), 2), 0) if is_number(seconds) and seconds > 0 else timeout

@@ -1,0 +1,99 @@
+"""Which databases have an outbox, and in which schema.
+
+A site's routers and its `search_path` can depend on the request, as with a schema for each tenant. A sweep has no
+request, and a row must go where a sweep will find it. So a new thread answers these questions, once for each process.
+"""
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import Context
+from typing import Any, NamedTuple
+
+from django.apps import apps
+from django.db import connections, router
+
+APP_NAME = "shampoo_queue.django"
+NO_DATABASE = "django.db.backends.dummy"
+ROUTER_SAMPLES = 32  # for each model, because a router may choose among its replicas at random
+FIND_SCHEMA = """
+SELECT
+    (SELECT setting = reset_val FROM pg_settings WHERE name = 'search_path'),
+    (SELECT nspname FROM pg_namespace JOIN pg_class ON relnamespace = pg_namespace.oid
+     WHERE pg_class.oid = to_regclass('shampoo_outbox'))
+"""
+
+
+class Layout(NamedTuple):
+    """The aliases of the read replicas, and of the databases that may have an outbox."""
+
+    replicas: set[str]
+    outboxes: list[str]
+
+
+_layout: tuple[object, Layout] | None = None  # with the routers and aliases that it was found for
+_schemas: dict[tuple[object, ...], str] = {}
+
+
+def get_model(name: str = "OutboxRow") -> Any:
+    """Return a model of ours. Django imports this module while it loads the apps, when none can be imported yet."""
+    return apps.get_model("shampoo", name)
+
+
+def find_layout() -> Layout:
+    """Return the roles of the site's databases."""
+    global _layout
+    setup = (list(router.routers), list(connections.settings), apps.ready, apps.ready and apps.is_installed(APP_NAME))
+    if _layout is None or _layout[0] != setup:
+        _layout = setup, _call_apart(_ask_routers) if router.routers else _ask_routers()
+    return _layout[1]
+
+
+def _ask_routers() -> Layout:
+    """A replica is a test mirror, or an alias that the routers return only for reads."""
+    replicas = _sample(router.db_for_read) - _sample(router.db_for_write) if apps.ready else set()
+    replicas |= {alias for alias, database in connections.settings.items() if database["TEST"]["MIRROR"]}
+    if not (apps.ready and apps.is_installed(APP_NAME)):
+        return Layout(replicas, [])
+    aliases = [alias for alias, database in connections.settings.items() if database["ENGINE"] != NO_DATABASE]
+    allowed = [alias for alias in aliases if alias not in replicas and router.allow_migrate_model(alias, get_model())]
+    return Layout(replicas, allowed)
+
+
+def _sample(route: Callable[[Any], str]) -> set[str]:
+    aliases = set()
+    for model in apps.get_models() * ROUTER_SAMPLES if router.routers else ():
+        with suppress(Exception):  # a router may insist on a request's tenant
+            aliases.add(route(model))
+    return aliases
+
+
+def find_schema(alias: str) -> str | None:
+    """Return the schema in which a new connection to a PostgreSQL database finds the outbox, if it does."""
+    key = tuple(connections[alias].settings_dict[name] for name in ("HOST", "PORT", "NAME", "USER"))
+    if (alias, key) not in _schemas:
+        is_like_new, schema = _query_schema(alias)
+        if not is_like_new:
+            _, schema = _call_apart(lambda: _query_schema(alias))
+        if schema is None:
+            return None
+        _schemas[alias, key] = schema
+    return _schemas[alias, key]
+
+
+def _query_schema(alias: str) -> tuple[bool, str | None]:
+    with connections[alias].cursor() as cursor:
+        cursor.execute(FIND_SCHEMA)
+        is_like_new, schema = cursor.fetchone()
+    return is_like_new, schema
+
+
+def _call_apart[T](function: Callable[[], T]) -> T:
+    def call() -> T:
+        try:
+            return function()
+        finally:
+            connections.close_all()
+
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(Context().run, call).result()
