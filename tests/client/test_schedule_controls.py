@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client, Job
+from shampoo_queue.admin.export import export_pages
 from shampoo_queue.contract.errors import Denied, InvalidArgument, QuotaExceeded, ScheduleNotFound, UniqueKeyInUse
 from shampoo_queue.operations.schedules import FireResult, fire_schedules
 from shampoo_queue.shell.environment import build_environment
@@ -15,6 +16,7 @@ from tests.support.queue import Clock, Queue
 DAY = 86_400
 DAILY: dict[str, Any] = {"cron": "30 0 * * *", "timezone": "Asia/Tokyo", "project": "p"}  # 15:30 UTC of the day before
 IN_CODE = DAILY | {"kind": "report"}
+BACKENDS = ["memory", "valkey", "redis7", pytest.param("cluster", marks=pytest.mark.slow)]
 
 
 @pytest.fixture
@@ -31,7 +33,7 @@ def claim_tick(client: Client) -> str | None:
     return tick.isoformat() if tick else None
 
 
-@pytest.mark.parametrize("engine", ["memory", "valkey"], indirect=True)
+@pytest.mark.parametrize("engine", BACKENDS, indirect=True)
 @pytest.mark.parametrize("is_polled", [True, False])
 def test_paused_schedule_creates_nothing_and_catches_up_nothing(clock: Clock, owner: Client, is_polled: bool) -> None:
     owner.add_schedule("s", **DAILY)
@@ -81,7 +83,7 @@ def test_other_jobs_have_no_tick(owner: Client) -> None:
     assert (job.tick, build_environment({}, job, None)["SHAMPOO_JOB_TICK"]) == (None, "")
 
 
-@pytest.mark.parametrize("engine", ["memory", "valkey"], indirect=True)
+@pytest.mark.parametrize("engine", BACKENDS, indirect=True)
 @pytest.mark.parametrize(
     ("arguments", "tick"),
     [
@@ -148,3 +150,13 @@ def test_command_line_pauses_and_resumes(queue: Queue, owner: Client) -> None:
         assert cli.done("schedule", action, "s", "--project", "p")["changed"]
         assert [each["status"] for each in cli.done("schedule", "list")["schedules"]] == [status]
     assert cli.run("schedule", "pause", "s").error.endswith("schedule_not_found")
+
+
+def test_export_has_the_pause_and_the_tick(queue: Queue, owner: Client) -> None:
+    owner.add_schedule("s", **DAILY)
+    owner.pause_schedule("s", project="p")
+    owner.run_schedule("s", project="p")
+
+    (schedule,), (job,) = (next(export_pages(queue.shampoo, f"{part}:0")) for part in ("schedules", "jobs"))
+
+    assert (schedule["status"], job["tick"]) == ("paused", "2027-01-15T08:00:00.000Z")

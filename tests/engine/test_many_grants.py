@@ -2,7 +2,7 @@
 
 import pytest
 
-from shampoo_queue import Client
+from shampoo_queue import Client, admin
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached, PrincipalExists
 from shampoo_queue.operations.jobs.bulk import worker_finish_and_claim
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
@@ -78,6 +78,13 @@ def test_interrupted_registration_is_completed_by_repeating_it(queue: Queue) -> 
     for other in ({"grants": TENANTS[:-1]}, {"grants": [*TENANTS, "a"]}, {"grants": TENANTS, "conductor": True}):
         with pytest.raises(PrincipalExists):
             registry.add_principal("app", **other)
+
+
+def test_doctor_compares_grants_that_fill_several_pages_of_events(unaudited: Queue) -> None:
+    unaudited.principal("app", *TENANTS)
+    assert admin.doctor(unaudited.shampoo) == []
+    unaudited.command("HDEL", unaudited.key("principal", "app"), f"grant:{TENANTS[0]}")
+    assert [finding.code for finding in admin.doctor(unaudited.shampoo)] == ["record_altered"]
 
 
 def test_init_says_what_the_wildcard_does_not_allow(queue: Queue) -> None:

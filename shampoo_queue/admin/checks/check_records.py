@@ -96,7 +96,7 @@ def check_events(scanner: Scanner, entity: Entity, events: list[StoredEvent]) ->
             cache[entity.id] = fields
 
     number = int(events[-1]["number"])
-    snapshot = yield from _read_record(entity)
+    snapshot = yield from _read_if_current(entity, number)
     if snapshot.record:
         yield from _check_record(scanner, entity, number, fields, snapshot)
     elif not snapshot.may_be_pruned(entity, events[-1]):
@@ -225,6 +225,18 @@ def _find_event(entity: Entity, number: int) -> Reading[_Lookup]:
         entries, oldest_copy = yield [event_read(number, "journal"), OLDEST_IN_JOURNAL]
         oldest = oldest_copy or oldest
     return _Lookup(entity.parse_event(entries), is_trimmed=0 < number < first_number(oldest))
+
+
+def _read_if_current(entity: Entity, number: int) -> Reading[_Snapshot]:
+    """Like `_read_record`, but read only the `last_event` of a principal that has events after ``number``.
+
+    A principal's grants can fill 100 pages of events, and only the last of those is compared with its record.
+    """
+    if entity.family == "principal":
+        (last_event,) = yield [("HGET", entity.key, "last_event")]
+        if decode_int(last_event) > number:
+            return _Snapshot({"last_event": last_event}, {})
+    return (yield from _read_record(entity))
 
 
 def _read_record(entity: Entity) -> Reading[_Snapshot]:

@@ -230,13 +230,21 @@ class RegistryOperations(ProfileOperations):
 
     def read_page[T](self, record_type: type[T], cursor: str = "") -> Operation[tuple[list[T], str]]:
         """Return up to 100 records of one type, and the next page's cursor, which is empty at the end."""
-        family = record_type.__name__.lower()
+        rows, cursor = yield from self._read_rows(record_type.__name__.lower(), cursor)
+        return [decode_record(record_type, name, fields) for name, fields in rows], cursor
+
+    def read_brief_principals(self, cursor: str = "") -> Operation[tuple[list[tuple[Principal, int]], str]]:
+        """Like `read_page`, but of over 1,000 grants list only `*`. Each principal comes with how many are left out."""
+        rows, cursor = yield from self._read_rows("principal", cursor, "brief")
+        return [(decode_record(Principal, name, each), int(each.get("unlisted", 0))) for name, each in rows], cursor
+
+    def _read_rows(
+        self, family: str, cursor: str, *options: str
+    ) -> Operation[tuple[list[tuple[str, dict[str, str]]], str]]:
         start = encode_cursor(cursor) or "0"
-        rows = yield from run_query(self._operator, "registry_list", family, start, str(_PAGE_SIZE))
-        records = [decode_record(record_type, decode_text(name), decode_hash(fields)) for _, name, fields in rows]
-        if len(rows) < _PAGE_SIZE:
-            return records, ""
-        return records, decode_text(rows[-1][0])
+        rows = yield from run_query(self._operator, "registry_list", family, start, str(_PAGE_SIZE), *options)
+        next_cursor = decode_text(rows[-1][0]) if len(rows) == _PAGE_SIZE else ""
+        return [(decode_text(name), decode_hash(fields)) for _, name, fields in rows], next_cursor
 
     def _change(self, script: str, *arguments: str) -> Operation[bool]:
         """Run a script and return whether it changed anything."""

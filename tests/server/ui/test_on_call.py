@@ -304,3 +304,9 @@ def test_job_page_names_the_failed_parent_and_offers_to_ignore_it(boss: Client, 
     ada.send(ada.find_form(f"/ui/jobs/{job_id}", "Run it all the same"))
 
     assert boss.job(job_id).status == "queued"
+
+
+def test_principal_with_many_grants_is_shown_by_their_number(queue: Queue, sign_in: SignIn) -> None:
+    queue.principal("app", "*", *(f"tenant-{number}" for number in range(1_200)))
+    text = check_page(sign_in("ada", "*").get("/ui/principals")).text
+    assert "1,200 projects by name" in text and "tenant-" not in text

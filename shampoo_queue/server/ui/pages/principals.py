@@ -3,7 +3,7 @@
 from starlette.responses import Response
 
 from shampoo_queue.operations.manage.registry import RegistryOperations
-from shampoo_queue.operations.manage.registry_records import Principal, Token
+from shampoo_queue.operations.manage.registry_records import Token
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.addresses import build_next_query
 from shampoo_queue.server.ui.forms import Form
@@ -15,7 +15,7 @@ async def show_principals(page: Page) -> Response:
     """Show principals and tokens. Without access to all projects, users see only their own principal."""
     registry = RegistryOperations(page.user.operator, page.user.identity.profile)
     cursors = {name: page.request.query_params.get(name, "") for name in ("principals", "tokens")}
-    principals, next_principals = await page.user.execute(registry.read_page(Principal, cursors["principals"]))
+    principals, next_principals = await page.user.execute(registry.read_brief_principals(cursors["principals"]))
     tokens, next_tokens = await page.user.execute(registry.read_page(Token, cursors["tokens"]))
     role = await page.user.verify()
     return page.render(
