@@ -40,7 +40,7 @@ _DECLINED_CHECK_SECONDS = 0.01
 _MIN_PUBLIC_BURST = 20  # enough for a page and its static files
 _OPTIONAL_AUTH_SECONDS = 1.0
 # Name prefixes of the operations that a remote worker calls even while it is idle. They start no trace of their own.
-_WORKER_OPERATIONS = ("worker.", "waiter.", "schedule.fire.", "grant.list.")
+_WORKER_OPERATIONS = ("worker.", "waiter.", "schedule.fire.", "grant.")
 # For each tool that has `wait_seconds`: the operation that does the waiting, and which of the tool's arguments it gets.
 _WATCHES: dict[str, tuple[AnyOperation, tuple[str, ...]]] = {
     "batch_get": (watch_batch, ("batch_id",)),

@@ -42,7 +42,7 @@ class KnownGrants(NamedTuple):
     is_complete: bool
 
 
-@remote("grant.list.known.v1", "lane_list")
+@remote("grant.find.v1", "lane_list")
 def find_grants(caller: Caller, projects: Sequence[str] = ()) -> Operation[KnownGrants]:
     """Like `list_grants`, at a bounded cost: of over 1,000 grants, return only `*` and those among ``projects``."""
     names = {"*", *(check_name("project", project, empty=True) for project in projects)}

@@ -37,7 +37,7 @@ READS = {
     "queue.has_due_jobs.v1",
     "queue.unserved.v1",
     "grant.list.v1",
-    "grant.list.known.v1",
+    "grant.find.v1",
     "schedule.list.v1",
 }
 HOSTILE_VALUES: list[Any] = [None, True, -1, 10**30, 1e300, "", "\ud800", "a\t\n\0 ;,", "x" * 5000, [[]], {"\ud800": 1}]
@@ -117,7 +117,7 @@ def build_requests(
         "lane.get.v1": {"lane_id": lane_id, "notes_after": 0},
         "queue.has_due_jobs.v1": {"kinds": ["k"], "projects": [project]},
         "queue.unserved.v1": {},
-        "grant.list.known.v1": {"projects": [project]},
+        "grant.find.v1": {"projects": [project]},
         "grant.list.v1": {},
         "schedule.list.v1": {},
         "schedule.pause.v1": {"name": "s", "project": project, "paused": True},
