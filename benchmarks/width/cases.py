@@ -14,6 +14,8 @@ from benchmarks.width.profile import HOUR, PAGE, RARE_CRON, RARE_KIND, RARE_TEXT
 from shampoo_queue import AttemptError, JobOutcome
 from shampoo_queue.conductor.plan import MAX_TASKS
 from shampoo_queue.contract.results import JobClaimResult
+from shampoo_queue.operations.calls.tool_script import gather_all
+from shampoo_queue.operations.jobs.values import save_text
 from shampoo_queue.operations.jobs.workers import send_heartbeat
 from shampoo_queue.operations.plans import Status
 from shampoo_queue.operations.reports.stats import read_info
@@ -123,6 +125,33 @@ def job_with_failed_parent(profile: Profile) -> Case:
     [job_id] = profile.create([_make_job(profile, after=[claim.job_id])])
     profile.client.fail(claim)
     return Case({"job_id": job_id, "ignore_parents": True}, is_done=_has_status(profile, job_id, "queued"))
+
+
+def _claim_with_steps(profile: Profile) -> JobClaimResult:
+    """Return the claim of a job with one finished step for every ten jobs of the profile."""
+    claim, caller = _claim(profile), profile.client.caller
+    names = [f"step {number}" for number in range(profile.size // 10)]
+    profile.client.execute(gather_all(save_text(caller, claim, name, '"déjà vu"', step=True) for name in names))
+    return claim
+
+
+def value_to_save(profile: Profile) -> Case:
+    claim = _claim_with_steps(profile)
+    address = {"job_id": claim.job_id, "name": "cursor"}
+    return Case(
+        address | {"fence": claim.fence, "value": {"row": 17}},
+        is_done=lambda: profile.client.call("job_load", address)["values"],
+    )
+
+
+def job_with_steps(profile: Profile) -> Case:
+    return Case({"job_id": _claim_with_steps(profile).job_id}, shows=[f"step {profile.size // 10 - 1}"])
+
+
+def job_that_waits(profile: Profile) -> Case:
+    claim = _claim(profile)
+    profile.client.defer(claim, delay_seconds=HOUR)
+    return Case({"job_id": claim.job_id, "name": "approval"}, is_done=_has_status(profile, claim.job_id, "queued"))
 
 
 def failed_job(profile: Profile) -> Case:

@@ -101,6 +101,17 @@ FEATURES = (
         cases.job_to_cancel,
         tool("job_cancel") | command("job cancel {job_id}") | form(JOB, "/cancel") | fcall("cancel {job_id}"),
     ),
+    Feature("save a value", "constant", cases.value_to_save, tool("job_save")),
+    Feature("load a job's values", "linear", cases.job_with_steps, tool("job_load") | page(JOB)),
+    Feature(
+        "send a message",
+        "constant",
+        cases.job_that_waits,
+        tool("job_send")
+        | command("job send {job_id} approval")
+        | form(JOB, "/send", message="approval")
+        | fcall("send {job_id} approval"),
+    ),
     Feature(
         "bulk create",
         "linear",

@@ -31,6 +31,8 @@ KILLABLE = (
     ("busy", "w4"),
     ("busy", TOKEN_OWNER),
     ("idle", TOKEN_OWNER),
+    ("resuming", "resumer"),
+    ("resuming", "resumer2"),
 )
 PROBED_WORKLOADS = ("busy", "idle")
 TIMEOUT_SECONDS = 60.0  # longer than any client retries a call

@@ -97,8 +97,13 @@ class RecordingQueue(Shampoo):
 
     def close(self) -> None:
         super().close()
+        self.stop_recording()
+
+    def stop_recording(self) -> None:
+        """Leave all further calls out of the journal."""
         if self._journal:
             self._journal.close()
+            self._journal = None
 
 
 def read_journals(directory: Path) -> list[Record]:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.soak import pipelines
+from tests.soak.resuming import run_resuming_worker
 from tests.soak.workers import run_busy_worker, run_http_server, run_idle_worker, run_pump
 from tests.soak.workload import Session, process_batches, process_single_jobs, produce_jobs, update_lanes
 
@@ -25,6 +26,7 @@ WORKLOADS = {
     "pump": run_pump,
     "documents": pipelines.run_operator,
     "pipeline": pipelines.run_worker,
+    "resuming": run_resuming_worker,
     "serve": run_http_server,
 }
 

@@ -14,6 +14,7 @@ from shampoo_queue.transport import scripts
 from tests.soak.decoding import DELETED, Event
 
 EVENTS_KEY = "soak-events"
+RESUME_PROJECT = "resume"  # its events are left out; see `resuming`
 _RECORD_EVENT = f"""
   call('XADD', '{EVENTS_KEY}', '0-*', unpack(call('XREVRANGE', ctx.history_key, '+', '-', 'COUNT', '1')[1][2]))
 """
@@ -49,7 +50,8 @@ def read_events(queue: Shampoo, after: int = 0) -> Iterator[Event]:
         for entry_id, fields in page:
             event = Event.from_entry(entry_id, fields)
             after = event.number
-            if event.name.startswith(("job.", "lane.")) and event.name != "job.reclaimed":
+            is_modelled = event.name != "job.reclaimed" and fields[5].decode() != RESUME_PROJECT
+            if event.name.startswith(("job.", "lane.")) and is_modelled:
                 yield event
 
 

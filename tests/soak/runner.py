@@ -14,7 +14,7 @@ import psutil
 from redis import ResponseError
 
 from shampoo_queue import Shampoo
-from tests.soak import cleanup, clock, pipelines, recorder, retention
+from tests.soak import cleanup, clock, pipelines, recorder, resuming, retention
 from tests.soak.checker import CheckResult, Violation, check_history
 from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.faults import FaultInjector
@@ -134,10 +134,13 @@ def _run_round(
     overruns = _alternate_faults_and_checks(server, config, fleet, injector, progress, seconds)
     problems = fleet.stop_round()
     queue.client("c1").remove_schedule(SCHEDULE["name"], project=SCHEDULE["project"])
+    step_counts = Counter[str]()
+    problems += resuming.finish_round(queue, Path(config.directory), step_counts)
     problems += cleanup.finish_remaining_jobs(config.url, config.profile, Path(config.directory))
     # A history is large and is freed all at once, so check it in a throwaway process without garbage collection.
     with ProcessPoolExecutor(1, PROCESSES, gc.disable) as pool:
         result = pool.submit(_check_round, config, injector.repeated_times).result()
+    result.counts.update(step_counts)
     overruns += retention.check_limits(server, PROFILE)
     problems += cleanup.check_consistency(queue)
     stored, pipeline_problems = pipelines.finish(config)

@@ -55,6 +55,8 @@ def test_one_round_exercises_every_feature(tmp_path: Path) -> None:
         "batch_retries",
         "completed_over_http",
         "stopped_after_cancellation",
+        "stored_steps",
+        "skipped_steps",
         *COUNTED_ACTIONS.values(),
         *OUTPUTS,
     )

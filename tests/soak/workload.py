@@ -58,6 +58,8 @@ def register_principals(queue: Shampoo) -> None:
         grants = PROJECTS if name in WITHOUT_PROBES else (*PROJECTS, PROBE_PROJECT)
         queue.registry.add_principal(name, conductor=name in CONDUCTORS, grants=grants)
     queue.registry.add_principal("outsider", grants=["elsewhere"])
+    for name in ("resumer", "resumer2"):
+        queue.registry.add_principal(name, conductor=True, grants=[recorder.RESUME_PROJECT])
 
 
 def open_quorum(queue: Shampoo) -> str:

@@ -52,19 +52,25 @@ function Values.read(ctx, job_id)
   return entries.err and {} or entries
 end
 
--- Records an event that leaves the job's state as it is. See `state_event` in records.lua.
+-- Records an event that changes the job's values, and not its state. See `state_event` in records.lua.
 local function record(ctx, job, name, reason, growth)
   local state_event = Records.state_event(job)
   local fields = { project = job.project, prev = job.last_event, reason = reason, growth = growth }
   job.last_event = Events.record(ctx, name, job.id, fields)
   job.state_event = state_event .. ' ' .. job.last_event
-  call('HSET', job.key, 'extended', '1', 'last_event', job.last_event, 'state_event', job.state_event)
+  -- stylua: ignore
+  call('HSET', job.key,
+    'extended', '1',
+    'last_event', job.last_event,
+    'state_event', job.state_event,
+    'value_bytes', job.value_bytes
+  )
 end
 
+-- Returns the growth as text. The caller stores `value_bytes`.
 local function resize(ctx, job, size)
   local growth = size - (tonumber(job.value_bytes) or 0)
   job.value_bytes = int(size)
-  call('HSET', job.key, 'value_bytes', job.value_bytes)
   return Counters.resize(Queues.get(ctx, job.project, job.kind), job, growth)
 end
 
@@ -110,6 +116,7 @@ end
 -- Deletes a job's values. Returns the change in its size as text, which the caller records in the job's event.
 function Values.delete(ctx, job)
   call('UNLINK', Values.key(ctx, job.id))
+  call('HSET', job.key, 'value_bytes', '0')
   return resize(ctx, job, 0)
 end
 

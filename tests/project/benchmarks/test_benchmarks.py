@@ -36,6 +36,7 @@ def run(benchmark: str, queue: str) -> None:
         ("pump", "shampoo", "peak MiB"),
         ("scale", "shampoo", "node 3, µs per job"),
         ("http", "shampoo", "ratio"),
+        ("resume", "shampoo", "server CPU µs"),
         ("typed", "shampoo", "ratio"),
         ("startup", "shampoo", "CPU ratio"),
         ("commands", "shampoo", "Git commands a task"),

@@ -21,6 +21,8 @@ EXPECTED = {
     "job_release": 18,
     "job_claim": 17,
     "job_complete": 16,
+    "job_save, first step": 15,
+    "job_save, later step": 16,
     "claim_many of 20": 93,
     "finish_many of 20": 73,
     "lane_create": 17,
@@ -52,6 +54,9 @@ def count_commands(server: Server, queue: Queue, quorum_id: str) -> dict[str, in
     count("job_release", client.job_release, job_id=claim.job_id)
     claim = count("job_claim", client.job_claim, kind="build")
     count("job_complete", client.job_complete, job_id=claim.job_id, outcome="completed")
+    job_id = client.job_claim().job_id
+    for name in ("first", "later"):
+        count(f"job_save, {name} step", client.call, "job_save", {"job_id": job_id, "name": name, "step": True})
     claims = count("claim_many of 20", client.claim_many, 20, kind="build")
     count("finish_many of 20", client.finish_many, [JobOutcome(claim, "completed") for claim in claims])
     lane_id = count("lane_create", client.lane_create, quorum_id=quorum_id).lane_id

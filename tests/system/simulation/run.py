@@ -18,7 +18,7 @@ from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.support import audit
 from tests.support.queue import Engine, Queue
 from tests.support.retention import prune_jobs, set_retention
-from tests.system.simulation import ahead, retention
+from tests.system.simulation import ahead, resuming, retention
 from tests.system.simulation.driver import Driver
 from tests.system.simulation.fairness import Fairness
 from tests.system.simulation.ledger import Ledger
@@ -231,7 +231,15 @@ class Simulation:
                 self._pipelines.batches[plan.batch].jobs.append(job)
             self.ledger.jobs[job.id] = job
             self.ledger.log(f"create job {job.number}, {job.id}, after {parent}: {plan}")
+            if plan.message_ms is not None:
+                self.loop.call_later(plan.message_ms, self._send_message, job)
         return [self.ledger.jobs[result.job_id] for result in results]
+
+    def _send_message(self, job: Job) -> None:
+        if job.status(self.loop.now) == "queued":
+            self.ledger.log(f"send a message to {job}")
+            self.server.administer(self._producer.send, job.id, resuming.MESSAGE)
+            self.ledger.sent_message(job)
 
     def _choose_parent(self, plan: JobPlan) -> Job | Batch | None:
         """A follow-up is never a parent, because a job could then wait for its own batch."""

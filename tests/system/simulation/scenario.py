@@ -69,6 +69,8 @@ class JobPlan:
         is_killed_twice: Whether its worker is killed soon after each start, until the job is a suspect.
         partner: A job that must have started as a suspect, or ended, before this one's handler returns.
         actions: Those of its first starts. After them it completes.
+        steps: How many steps it runs before it waits for a message. Most jobs do neither.
+        message_ms: How long after its creation that message is sent, if ever.
     """
 
     project: str
@@ -90,6 +92,8 @@ class JobPlan:
     is_killed_twice: bool = False
     partner: JobPlan | None = field(default=None, repr=False, compare=False)
     actions: list[str] = field(default_factory=list)
+    steps: int = 0
+    message_ms: int | None = None
 
 
 class Scenario:
@@ -129,6 +133,7 @@ class Scenario:
         self.blocked_loops = self._draw_blocked_loops()
         self.batches = self._draw_batches()
         self._add_pipelines()
+        self._add_resuming_jobs()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -463,6 +468,25 @@ class Scenario:
         actions = random.choice([[], ["retry"], ["retry", "retry", "fail"]])
         filler = JobPlan("docs", "split", 1900, fills=filled, children=children, is_killed_twice=True, actions=actions)
         self.arrivals.append((random.randrange(20_000), [filler]))
+
+    def _add_resuming_jobs(self) -> None:
+        """Add jobs that run steps and wait for a message, and kill, stop and disturb their workers meanwhile."""
+        random = Random(self.arrivals[0][0] * 7227 + 7)  # its own, as in `_add_ttls`
+        if random.random() >= 0.15:
+            return
+        self.kinds["agent"] = Kind("agent", attempts=5, time_limit=None)
+        self.projects = [*self.projects, "agents"]
+        handlers = {"agent": Handler("agent", _thread_handler, concurrency=4, lease_seconds=6, backoff=(0.5,))}
+        self.deployments.append(Deployment("agents", ["agents"], None, handlers, None, False, replicas=2))
+        for _ in range(6):
+            at = random.randrange(3000, 30_000)
+            jobs = [JobPlan("agents", "agent", steps=random.randint(1, 8)) for _ in range(3)]
+            for job in jobs:
+                job.message_ms = random.choice([None, 0, random.randrange(2000), random.randrange(8000)])
+                job.max_attempts = random.choice([1, 5, 5])
+            self.arrivals.append((at, jobs))
+            incident = random.choice(["crash", "crash", "stop", "lost request", "lost reply"])
+            self.incidents.append((at + random.randrange(1000), f"{incident} of agents"))
 
     def _add_ttls(self) -> None:
         """Draw from a generator of their own, which leaves the seeds that have found bugs without any."""

@@ -138,6 +138,13 @@ FAULTS = {
         "waits for its batch", 2, "engine/store/finished.lua", "= Finished.is_batch_read(ctx, batch)", "= false"
     ),
     "forgotten fill": Fault("created twice", 2, "engine/creation/filling.lua", "call('HGET', hash, key)", "false"),
+    "lost step": Fault(
+        "runs step", 26, "engine/store/values.lua", "'HSET', key, field, entry", "'HSET', key, 'x', entry"
+    ),
+    "message wakes nobody": Fault("claimable for", 26, "manage/job_send.lua", "Transitions.expedite(ctx, job)", ""),
+    "message during the run": Fault(
+        "claimable for", 26, "engine/lifecycle/transitions.lua", "job.messaged == job.fence", "false"
+    ),
     "no follow-up": Fault("claimable for", 29, BATCH_COUNTS, "Dependencies.parent_ended(ctx, batch.id, status)", ""),
 }
 
