@@ -21,7 +21,7 @@ import pytest
 from sqlalchemy import event
 
 from scripts.generate import ROOT
-from shampoo_queue import Client, Job, Lost, Shampoo
+from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract import TOOLS
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from tests.project.docs.pages import find_block, find_blocks, find_commands, find_printed
@@ -265,20 +265,6 @@ def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -
             import_example("example", source, monkeypatch)
 
 
-def test_long_job_cleans_up_and_resumes(monkeypatch: pytest.MonkeyPatch) -> None:
-    source = find_block("docs/how-to/workers.md", "python", title="imports.py")
-    import_files = import_example("imports", source, monkeypatch).import_files
-    library = Path("library")
-    library.mkdir()
-    for name in "abc":
-        Path(name).touch()
-    with patch.object(Job, "progress", side_effect=[None, Lost]), pytest.raises(Lost):
-        import_files(["a", "b", "missing", "c"], "library")
-    assert {path.name for path in library.iterdir()} == {"a"}
-    import_files(["a", "b", "missing", "c"], "library")
-    assert {path.name for path in library.iterdir()} == {"a", "b", "c"}
-
-
 def test_sentry_guide_quotes_the_tested_example() -> None:
     source = find_block("docs/how-to/sentry.md", "python", title="reporting.py")
     assert source in (ROOT / "examples" / "sentry_app.py").read_text("utf-8")
@@ -305,3 +291,17 @@ def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.Mo
         wait_until(lambda: bool(queue.ops.jobs(kind="add").entries), "the job is enqueued", 60)
         subprocess.run([sys.executable, "-m", "shampoo_queue.cli", "work", "tasks:app", "--burst"], check=True)
         assert caller.communicate() == ("5\n", "")
+
+
+def test_readme_job_resumes(monkeypatch: pytest.MonkeyPatch) -> None:
+    start = "from shampoo_queue import App\napp, calls = App(), []\npay = calls.append\n"
+    start += "def fetch_quote(order_id: int) -> int:\n    calls.append('quote')\n    return 10 * order_id\n"
+    example = import_example(
+        "refunds", start + find_block("README.md", "python", heading="Resume a long job"), monkeypatch
+    )
+    with example.app.testing() as worker:
+        job_id = example.refund.enqueue(7).job_id
+        worker.drain()
+        example.refund.handle(job_id).send("approval", True)
+        worker.drain()
+    assert example.calls == ["quote", 70]

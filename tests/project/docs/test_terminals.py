@@ -137,3 +137,21 @@ def test_batch_guide() -> None:
     assert json.loads(run(find_open))["count"] == 0
     printed = run("python reindex.py")
     assert find_printed(Path("reindex.py").read_text()) in printed and "The index is ready" in printed
+
+
+def test_resume_guide() -> None:
+    page = "docs/how-to/resume.md"
+    Path("agent.py").write_text(find_block(page, "python", title="agent.py").replace("sleep(1)", "sleep(0.3)"))
+    start, resume = find_blocks(page, "sh", heading="Deploy while it runs")
+    enqueue, work = start.splitlines()
+    variable = run(f'{enqueue}; echo "JOB_ID=$JOB_ID"')
+    with subprocess.Popen(work.split(), stdout=subprocess.PIPE, text=True) as worker:
+        assert worker.stdout
+        before = worker.stdout.readline()
+        worker.terminate()
+        before += worker.stdout.read()
+    after = run(variable + resume)
+    assert "turn 4" not in before and re.findall(r"^turn (\d)$", before + after, re.MULTILINE) == list("01234")
+    assert "waits for the message 'approval'" in after
+    printed = run(variable + find_block(page, "sh", heading="Send the approval"))
+    assert "ada approved 5 notes on tea" in printed and "turn" not in printed
