@@ -19,7 +19,7 @@ from shampoo_queue.worker.job import Job, Lost
 from shampoo_queue.worker.log_buffer import LogBuffer
 from shampoo_queue.worker.state.leases import EXPIRED, Lease
 from shampoo_queue.worker.state.outbox import SHUTDOWN_REASON
-from shampoo_queue.worker.state.shutdown import Phase, Shutdown
+from shampoo_queue.worker.state.shutdown import Shutdown
 from shampoo_queue.worker.values import Suspended
 
 RETRY_SECONDS = 0.5  # the pause before a call for a job's values is repeated in an outage
@@ -125,7 +125,7 @@ class WorkerLeaseHandle(ClaimHandle):
             raise Suspended(self.suspension.reason)
         if lease.settled or (self.is_lost() and not lease.interrupted_by_shutdown):
             self._raise_lost()
-        if lease.interrupted_by_shutdown or (is_safe_point and self._shutdown.phase is not Phase.WORKING):
+        if lease.interrupted_by_shutdown or (is_safe_point and self._shutdown.has_begun):
             self.suspend(SHUTDOWN_REASON)
 
     def suspend(self, reason: str, delay_seconds: float = 0.0) -> NoReturn:

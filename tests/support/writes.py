@@ -255,7 +255,23 @@ def _claim_write(name: str, event: str | None, follow_up: Action = noop, **optio
     return Write(name, Scenario.claim_job, run, expected, [event] if event else [], follow_up)
 
 
+def _save(value: str) -> Action:
+    def run(session: Session, scenario: Scenario) -> str:
+        arguments = {"job_id": scenario.job, "fence": scenario.claim.fence, "name": "cursor", "value": value}
+        return str(session.worker.call("job_save", arguments)["name"])
+
+    return run
+
+
 CLIENT_WRITES = [
+    Write("job_save", Scenario.claim_job, _save("old"), lambda _: "cursor", ["job.saved"], _save("new")),
+    Write(
+        "send",
+        Scenario.claim_job,
+        lambda session, scenario: session.conductor.send(scenario.job, "approval").duplicate,
+        lambda _: False,
+        ["job.message_sent"],
+    ),
     Write(
         "lane_note",
         Scenario.start_lane,

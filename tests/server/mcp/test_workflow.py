@@ -60,7 +60,21 @@ async def test_official_client_uses_every_tool_without_meta(queue: Queue, clock:
             assert [lane["merge_state"] for lane in (await boss("lane_list"))["lanes"]] == ["merged"] * 2
             await troubleshoot(boss, ada)
             await run_a_batch(boss, ada)
+            await wait_for_approval(boss, ada)
     assert succeeded == {tool.name for tool in ALL_TOOLS}
+
+
+async def wait_for_approval(boss: Any, executor: Any) -> None:
+    job_id = (await boss("job_enqueue", kind="refund", project="p"))["job_id"]
+    await executor("job_claim", kind="refund")
+    fence = (await executor("job_get", job_id=job_id))["fence"]
+    await executor("job_save", expect="invalid_argument", job_id=job_id, name="quote", value=[120])
+    await executor("job_save", job_id=job_id, fence=fence, name="quote", value=[120])
+    await executor("job_defer", job_id=job_id, fence=fence, delay_seconds=86_400)
+    await boss("job_send", job_id=job_id, name="approval", value={"by": "boss"})
+    assert (await executor("job_claim", kind="refund"))["job_id"] == job_id
+    stored = await executor("job_load", job_id=job_id)
+    assert (stored["values"], stored["messages"]) == ({"quote": [120]}, {"approval": {"by": "boss"}})
 
 
 async def run_a_batch(boss: Any, executor: Any) -> None:

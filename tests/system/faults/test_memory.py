@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import JobOutcome
-from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.contract.errors import QuotaExceeded, Unavailable
 from tests.support.load import full_history
 from tests.support.retention import profile_fields, prune_jobs, set_retention, stored_job_ids
 from tests.support.servers import Server, wait_until
@@ -20,6 +20,7 @@ CREATING = {"job_create", "enqueue", "lane_create", "lane_note"}
 REGISTERING = {"quorum_open", "add_task"}
 ADMITTING = {"add_principal", "grant"}  # whoever is to empty the server may need access first
 DRAINING = {"job_claim", "job_complete", "job_release", "renew", "release", "defer", "fail", "complete", "cancel"}
+DRAINING |= {"job_save", "send"}  # a job that uses them cannot finish otherwise
 REVOKING = {"revoke", "set_conductor", "disable_principal", "quorum_close", "remove_participant", "close_task"}
 BOUNDED = {"limit_kind", "add_participant"}  # each shares its script with a write that must work on a full server
 
@@ -48,6 +49,17 @@ def test_writes_that_drain_work_or_change_access_succeed(server: Server, open_sc
         with injection.out_of_memory(server):
             assert write.run(Session(scenario.queue.shampoo), scenario) == write.expected(scenario), write.name
             assert scenario.events_after(last_event) == write.events, write.name
+
+
+@both_servers
+def test_values_stop_growing_on_a_server_that_is_over_its_limit(server: Server, open_scenario: OpenScenario) -> None:
+    scenario = open_scenario(server.url)
+    scenario.claim_job()
+    arguments = {"job_id": scenario.job, "fence": scenario.claim.fence, "value": "x" * 6_000}
+    with injection.configured(server, "maxmemory", used_memory(server) // 2):
+        scenario.worker.call("job_save", arguments | {"name": "first"})
+        with unchanged(scenario.queue), pytest.raises(QuotaExceeded, match="no memory left for the value"):
+            scenario.worker.call("job_save", arguments | {"name": "second"})
 
 
 @both_servers

@@ -11,7 +11,7 @@ import schemathesis
 EXISTING = {
     **dict.fromkeys(("lane_create", "quorum_set_participant"), "quorum_id"),
     **dict.fromkeys(("job_get", "job_log", "job_history", "job_explain", "job_cancel", "job_retry"), "job_id"),
-    **dict.fromkeys(("job_renew", "job_defer", "job_finish"), "job_id"),
+    **dict.fromkeys(("job_renew", "job_defer", "job_finish", "job_save", "job_load", "job_send"), "job_id"),
     **dict.fromkeys(("lane_get", "lane_note"), "lane_id"),
 }
 

@@ -9,7 +9,7 @@ from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.values import load_texts, receive_text, save_text
 from shampoo_queue.worker.handler_results import HandlerResult
-from shampoo_queue.worker.state.shutdown import Phase, Shutdown
+from shampoo_queue.worker.state.shutdown import Shutdown
 from tests.system.simulation.loop import Process, Wait
 from tests.system.simulation.network import Link
 from tests.system.simulation.records import Job, Violation
@@ -32,7 +32,7 @@ def run_handler(job: Job, claim: JobClaimResult, link: Link, caller: Caller, sto
                 raise Violation(f"{job} runs step {name} again, although it is stored")
             yield Wait(STEP_MS)
             yield from link.execute(save_text(caller, claim, name, "1", step=True))
-            if stop.phase is not Phase.WORKING:
+            if stop.has_begun:
                 return _suspend(0.0)
         had_message = job.has_message
         receipt = yield from link.execute(receive_text(caller, claim, MESSAGE, TIMEOUT_SECONDS))
