@@ -9,7 +9,6 @@
 -- Cost:      O(size of the message)
 -- Retry:     runs again
 local Guards = require('entry.guards')
-local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
 local Options = require('engine.store.options')
 local Script = require('entry.script')
@@ -40,7 +39,7 @@ local function wait(ctx, job, name, timeout_ms)
   return { 'written', 'waiting', int(math.min(left_ms, MAX_DELAY_MS)) }
 end
 
-return Script.tool(Index.buffered(function(ctx, job_id, fence, name, timeout_ms)
+return Script.tool(function(ctx, job_id, fence, name, timeout_ms)
   local is_timeout_valid = timeout_ms == '' or Options.in_range(tonumber(timeout_ms), 0, MAX_DELAY_MS)
   if fence == '' or not is_timeout_valid or Values.validate(name, '') then
     return nil, 'INVALID_ARGUMENT value'
@@ -54,4 +53,4 @@ return Script.tool(Index.buffered(function(ctx, job_id, fence, name, timeout_ms)
     return { 'unchanged', 'message', message }
   end
   return wait(ctx, job, name, tonumber(timeout_ms))
-end))
+end)

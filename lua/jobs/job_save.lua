@@ -5,14 +5,13 @@
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED, LIMIT_REACHED,
 --            QUOTA_EXCEEDED
 -- Cost:      O(size of the value), however many values the job has
--- Retry:     returns the first result
+-- Retry:     with a request ID, returns the first result; without one, stores the value again
 local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
-local Index = require('engine.lifecycle.index')
 local Script = require('entry.script')
 local Values = require('engine.store.values')
 
-return Script.tool(Index.buffered(function(ctx, job_id, fence, sort, name, text)
+return Script.tool(function(ctx, job_id, fence, sort, name, text)
   if ctx.replay then
     return { 'replayed' }
   end
@@ -35,4 +34,4 @@ return Script.tool(Index.buffered(function(ctx, job_id, fence, sort, name, text)
   end
   Idempotency.store(ctx, '')
   return { 'written' }
-end))
+end)

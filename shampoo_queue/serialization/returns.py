@@ -68,6 +68,8 @@ def _read_return_type(function: Any) -> Any:
         function = inspect.unwrap(type(function).__call__)
     # Resolve only this annotation. Those of the parameters may use names that are imported only for type checking.
     annotation = get_annotations(function, format=AnnotationFormat.FORWARDREF).get("return", Any)
+    if isinstance(annotation, type):  # it has nothing to resolve
+        return annotation
     holder = SimpleNamespace(__annotations__={"return": annotation})
     hint = get_type_hints(holder, getattr(function, "__globals__", {}), include_extras=True)["return"]
     if get_origin(hint) in (Awaitable, Coroutine):

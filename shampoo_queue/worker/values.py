@@ -10,7 +10,7 @@ from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_delay
-from shampoo_queue.operations.jobs.values import check_text, check_value_name, encode_plain
+from shampoo_queue.operations.jobs.values import check_value_name, encode_plain
 
 
 class Suspended(BaseException):
@@ -53,7 +53,6 @@ class RunValues:
         self._step_names: set[str] = set()
 
     def _find(self, sort: str, name: str) -> str | None:
-        check_value_name(name)
         with self._lock:
             if not self._is_loaded:
                 self._texts = self._channel.load_values() | self._texts
@@ -61,18 +60,18 @@ class RunValues:
             return self._texts.get(f"{sort}:{name}")
 
     def _store(self, sort: str, name: str, text: str) -> None:
-        self._channel.store_value(check_value_name(name), text, sort == "step")
+        self._channel.store_value(name, text, sort == "step")
         with self._lock:
             self._texts[f"{sort}:{name}"] = text
         self._channel.check_run(is_safe_point=True)
 
     def save(self, name: str, value: Any) -> None:
         """Store plain JSON."""
-        self._store("value", name, encode_plain(value))
+        self._store("value", check_value_name(name), encode_plain(value))
 
     def load(self, name: str, default: Any) -> Any:
         """Return a new copy of a saved value."""
-        text = self._find("value", name)
+        text = self._find("value", check_value_name(name))
         return default if text is None else json.loads(text)
 
     @contextmanager
@@ -98,7 +97,7 @@ class RunValues:
 
     def end_step(self, name: str, text: str) -> None:
         """Store a step's result."""
-        self._store("step", name, check_text(text))
+        self._store("step", name, text)
 
     def receive(self, name: str, timeout: Duration | None) -> Any:
         """Return a message, or raise `TimeoutError` or `Suspended`."""

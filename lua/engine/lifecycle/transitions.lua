@@ -67,7 +67,7 @@ local function record(ctx, name, queue, job, attempts, options)
     fields.growth = Results.store(ctx, queue, job, options.result)
   end
   if deletes_values then
-    fields.growth = int((fields.growth or 0) + Values.delete(ctx, job))
+    fields.growth = int((fields.growth or 0) + Values.delete(ctx, queue, job))
   end
   return Events.record(ctx, name, job.id, fields)
 end

@@ -22,6 +22,11 @@ function Counters.add(ctx, queue, name, amount)
   increment(ctx.prefix .. 'counts:' .. queue.project, name .. ':' .. queue.kind, amount)
 end
 
+-- Counts the growth of an unfinished job, whose `bytes` and event the caller writes as for `resize`. Not buffered.
+function Counters.add_bytes(ctx, project, growth)
+  increment(ctx.prefix .. 'counts:' .. project, 'bytes', growth)
+end
+
 -- Counts a job as stored (1) or deleted (-1). Buffered until `flush`.
 function Counters.stored(queue, sign, bytes)
   queue.jobs = (queue.jobs or 0) + sign

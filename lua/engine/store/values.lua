@@ -14,10 +14,10 @@ local Counters = require('engine.store.counters')
 local Events = require('lib.events')
 local Finished = require('engine.store.finished')
 local Limits = require('limits')
-local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
 local Results = require('engine.store.results')
 local int = require('lib.codec').int
+local TEXT = require('lib.codec').TEXT
 
 local call = redis.call
 local BLOCK_BYTES = Limits.value_block
@@ -52,26 +52,27 @@ function Values.read(ctx, job_id)
   return entries.err and {} or entries
 end
 
--- Records an event that changes the job's values, and not its state. See `state_event` in records.lua.
-local function record(ctx, job, name, reason, growth)
+local function size_of(job)
+  return tonumber(job.value_bytes) or 0
+end
+
+-- Changes the size of a job's values by `growth`, and records that in an event that leaves the job's state as it is
+-- (see `state_event` in records.lua).
+local function resize(ctx, job, growth, name, ...)
   local state_event = Records.state_event(job)
-  local fields = { project = job.project, prev = job.last_event, reason = reason, growth = growth }
-  job.last_event = Events.record(ctx, name, job.id, fields)
+  job.last_event = Events.append(ctx, name, job.id, job.project, job.last_event, '', 'growth', TEXT[growth], ...)
   job.state_event = state_event .. ' ' .. job.last_event
+  job.value_bytes = int(size_of(job) + growth)
+  job.bytes = job.bytes + growth
   -- stylua: ignore
   call('HSET', job.key,
     'extended', '1',
     'last_event', job.last_event,
     'state_event', job.state_event,
-    'value_bytes', job.value_bytes
+    'value_bytes', job.value_bytes,
+    'bytes', int(job.bytes)
   )
-end
-
--- Returns the growth as text. The caller stores `value_bytes`.
-local function resize(ctx, job, size)
-  local growth = size - (tonumber(job.value_bytes) or 0)
-  job.value_bytes = int(size)
-  return Counters.resize(Queues.get(ctx, job.project, job.kind), job, growth)
+  Counters.add_bytes(ctx, job.project, growth)
 end
 
 local function check_room(ctx, job, is_new, size, new_size)
@@ -97,33 +98,34 @@ function Values.store(ctx, job, field, text, event_name, reason)
   local entry = job.last_event .. ' ' .. text
   local old = call('HGET', key, field)
   local growth = Values.charge(field, #entry) - (old and Values.charge(field, #old) or 0)
-  local size = tonumber(job.value_bytes) or 0
+  local size = size_of(job)
   local problem = growth > 0 and check_room(ctx, job, not old, size, size + growth)
   if problem then
     return problem
   end
   call('HSET', key, field, entry)
   if growth ~= 0 then
-    record(ctx, job, event_name, reason, resize(ctx, job, size + growth))
+    resize(ctx, job, growth, event_name, 'reason', reason)
     Finished.make_room(ctx, growth, job.last_event)
   end
 end
 
 function Values.has_any(job)
-  return job.value_bytes and job.value_bytes ~= '0'
+  return size_of(job) > 0
 end
 
--- Deletes a job's values. Returns the change in its size as text, which the caller records in the job's event.
-function Values.delete(ctx, job)
+-- Deletes the values of a job that completes. Returns the change in its size, to record in the job's event.
+function Values.delete(ctx, queue, job)
   call('UNLINK', Values.key(ctx, job.id))
   call('HSET', job.key, 'value_bytes', '0')
-  return resize(ctx, job, 0)
+  return Counters.resize(queue, job, -size_of(job))
 end
 
 -- Deletes the values of a job that has just been requeued, so that it starts from nothing.
 function Values.drop(ctx, job)
   if Values.has_any(job) then
-    record(ctx, job, 'job.values_dropped', nil, Values.delete(ctx, job))
+    call('UNLINK', Values.key(ctx, job.id))
+    resize(ctx, job, -size_of(job), 'job.values_dropped')
   end
 end
 

@@ -154,8 +154,17 @@ SCRIPTS: list[ToolScript[Any]] = [SAVE, SEND]
 @remote("value.save.v1", "job_save")
 def save_text(caller: Caller, claim: JobClaimResult, name: str, text: str, step: bool) -> Operation[None]:
     """Store the JSON of a value, or of a step's result, under a claim's fence."""
-    arguments = {"job_id": claim.job_id, "name": name, "step": step}
-    yield from SAVE.run(caller, arguments, fence=require_fence(claim), extra={"text": check_text(text)})
+    fence = require_fence(claim)
+    check_text(text)
+    try:
+        if step:  # a claim stores each step once, so a late copy is harmless, and the call needs no request ID
+            address = encode_id(claim.job_id), check_fence(fence)
+            yield from caller.run_script("job_save", *address, "step", check_value_name(name), text)
+        else:
+            yield from SAVE.run(caller, {"job_id": claim.job_id, "name": name}, fence=fence, extra={"text": text})
+    except NotDurable as error:
+        error.result = None
+        raise
 
 
 @remote("value.load.v1", "job_load")
