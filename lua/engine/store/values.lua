@@ -103,11 +103,12 @@ function Values.store(ctx, job, field, text, event_name, reason)
   if problem then
     return problem
   end
-  call('HSET', key, field, entry)
+  -- The event comes first, so that nothing changes if it cannot be recorded.
   if growth ~= 0 then
     resize(ctx, job, growth, event_name, 'reason', reason)
     Finished.make_room(ctx, growth, job.last_event)
   end
+  call('HSET', key, field, entry)
 end
 
 function Values.has_any(job)
