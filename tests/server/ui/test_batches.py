@@ -2,7 +2,7 @@
 
 import re
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing
 from threading import Event
 
 import pytest
@@ -183,8 +183,10 @@ def test_large_batch_is_cancelled_beside_busy_workers(unaudited: Queue, monkeypa
             is_late = is_cancelled.is_set()
             if claim := worker.job_claim():
                 started.append((claim.job_id, is_late))
-                with suppress(JobAlreadyTerminal):
+                try:
                     worker.complete(claim)
+                except JobAlreadyTerminal:
+                    worker.fail(claim)  # reports that the cancelled job has stopped
 
     with (
         RunningServer(unaudited.engine.url) as server,
@@ -199,7 +201,7 @@ def test_large_batch_is_cancelled_beside_busy_workers(unaudited: Queue, monkeypa
             response = ada.client.post(form.action, data=form.values)
             is_cancelled.set()
             assert "starts none of them" in ada.follow(response).text
-            wait_until(lambda: boss.batch(batch_id).ended and boss.job(behind).status == "completed", "it ends", 120)
+            wait_until(lambda: boss.batch(batch_id).ended and boss.job(behind).status == "completed", "it ends", 90)
         finally:
             is_over.set()
     for worker in workers:
