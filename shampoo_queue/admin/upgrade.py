@@ -10,7 +10,7 @@ from shampoo_queue.storage.steps import Command, run_step
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.urls import NEEDS_REDIS
 
-# The stages before the last, in order. Those that can take many steps have a label for progress reports.
+# The stages before the last, in order. Those that take several steps have a label for progress reports.
 _STAGES = {
     "begin_9": "",
     "keys_of_8": "keys of schema 8 checked",
@@ -39,9 +39,10 @@ def upgrade_steps(queue: Shampoo) -> Iterator[tuple[str, int]]:
     No progress is stored: after an interruption, the next run starts over and finds less to change.
     """
     for stage, label in _STAGES.items():
-        for checked in _scan(queue, stage):
-            if label and checked:
-                yield label, checked
+        if label:
+            yield from ((label, checked) for checked in _scan(queue, stage) if checked)
+        else:
+            _run_step(queue, stage)
     # Without Redis Functions, a profile keeps the redis-cli commands in its `cli` key. Update that key if it exists.
     if queue.execute(run_step(Command(("EXISTS", keys.build_key(queue.profile, "cli"))))):
         queue.execute(run_step(Command(scripts.cli_install_command(queue.profile, as_function=False))))
