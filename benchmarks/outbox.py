@@ -33,8 +33,8 @@ def measure_outbox(options: Options) -> Table:
             row = _measure_enqueues(server, engine, options.scaled(1_000))
             for count in (options.scaled(10_000), options.scaled(100_000)):
                 rate, peak_mb = _measure_sweep(server, engine, count)
-                row[f"peak MB, {count:,} rows"] = peak_mb
-            table[name] = row | {"left rows sent/s": rate}
+                row |= {f"{count:,} rows: sent/s": rate, f"{count:,} rows: peak MB": peak_mb}
+            table[name] = row
     return table
 
 

@@ -231,17 +231,25 @@ class Outbox:
         queue_ids = [self._queue_id]
         if recorded == self._queue_id:
             queue_ids.append(UNKNOWN_QUEUE)
-        elif recorded:
-            problems[table.name, recorded] = (
-                f"the outbox of {table.name} belongs to another queue than this process uses for profile {profile}, "
-                "so this process leaves its rows alone. If that queue is gone for good, as after the loss of Redis's "
-                f"data, run '{self._command} --adopt'"
-            )
         selections = [self._select_own() | own for own in ({"writer": self._writer}, {"queue_id__in": queue_ids})]
+        advice = (
+            f"another queue than this process uses for profile {profile}, so it leaves those rows alone. "
+            f"If that queue is gone for good, as after the loss of Redis's data, run '{self._command} --adopt'"
+        )
+        is_stranger = recorded not in (None, self._queue_id)
+        if is_stranger:
+            problems[table.name, recorded] = f"the outbox of {table.name} belongs to {advice}"
         for where in selections:
             Sender(client, table, tables, self.store.log).send_left(min_age, **where)
+        if not is_stranger and self._has_rows_of_another_queue(table, min_age):
+            problems[table.name, recorded] = f"the outbox of {table.name} has rows for {advice}"
         problems |= self._find_stuck(table)
         return any(table.read(1, **where) for where in selections)
+
+    def _has_rows_of_another_queue(self, table: Table, min_age: timedelta) -> bool:
+        left = self._select_own() | {"created_at__lte": table.now(-min_age)}
+        others = ({"queue_id__gt": self._queue_id}, {"queue_id__gt": UNKNOWN_QUEUE, "queue_id__lt": self._queue_id})
+        return any(table.read(1, **left, **other) for other in others)
 
     def _select_own(self) -> dict[str, Any]:
         backend, profile, project = self._destination

@@ -21,7 +21,7 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import new_id
 from shampoo_queue.outbox.pending import PendingJob, create_jobs
-from shampoo_queue.outbox.table import BATCH, NOTHING, PAGE_ROWS, PARENTS, Row, Table, describe, read_pages
+from shampoo_queue.outbox.table import BATCH, NOTHING, PAGE_ROWS, PARENTS, Row, Table, describe, read_page, read_pages
 from shampoo_queue.storage.steps import split_chunks
 from shampoo_queue.util.safe_logger import SafeLogger
 
@@ -74,7 +74,7 @@ class Sender:
         outage = None
         last_id = 0
         where["locked_until__lte"] = self._table.now()
-        while rows := self._table.read(PAGE_ROWS, id__gt=last_id, **where):
+        while rows := read_page(self._table, last_id, **where):
             last_id = rows[-1].id
             due = [row for row in rows if row.attempts or row.now - row.created_at >= min_age]
             try:

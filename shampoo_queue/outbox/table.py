@@ -11,6 +11,7 @@ from shampoo_queue.util.masking import mask_credentials
 from shampoo_queue.util.safe_logger import SafeLogger
 
 PAGE_ROWS = limit("chunk_jobs")
+NEAR_IDS = 3 * PAGE_ROWS
 MAX_NAME_LENGTH = 255
 APP_BACKEND = ":app"  # the `backend` of an `App`'s rows. The alias of a Django backend has no colon
 UNKNOWN_PROFILE = ""  # a token decides the profile, and the server could not be asked
@@ -115,12 +116,22 @@ def by_primary_key(is_mysql: bool, execute: Callable[[str], object], where: Mapp
         execute("SET sql_safe_updates = DEFAULT")
 
 
+def read_page(table: Table, last_id: int, **where: Any) -> list[Row]:
+    """Return the next rows that match, oldest first. Only an empty page is the last.
+
+    This first looks among the next IDs. PostgreSQL has no statistics of a table that an outage has just filled, and
+    would sort all its rows for each page.
+    """
+    near = table.read(PAGE_ROWS, id__gt=last_id, id__lte=last_id + NEAR_IDS, **where) if last_id else []
+    return near or table.read(PAGE_ROWS, id__gt=last_id, **where)
+
+
 def read_pages(table: Table, **where: Any) -> Iterator[list[Row]]:
     """Yield the rows that match, oldest first, a page at a time."""
-    rows = table.read(PAGE_ROWS, **where)
-    while rows:
+    last_id = 0
+    while rows := read_page(table, last_id, **where):
         yield rows
-        rows = table.read(PAGE_ROWS, id__gt=rows[-1].id, **where) if len(rows) == PAGE_ROWS else []
+        last_id = rows[-1].id
 
 
 def list_rows(tables: Sequence[Table]) -> Iterator[dict[str, Any]]:

@@ -383,6 +383,7 @@ def test_row_goes_only_to_the_queue_that_it_was_meant_for(
         connection.execute(OUTBOX.update().filter_by(job_id=ours[0].job_id).values(queue_id=""))
     open_shop().app.run(burst=True, kinds=["ship"])
     assert shop.list_job_ids() == {handle.job_id for handle in ours}
+    assert "has rows for another queue" in caplog.text
     with commit_without_sending(database) as session:
         late = shop.ship.options(session=session).enqueue(4)
     with database.begin() as connection:

@@ -44,7 +44,7 @@ def run_postgres(role: str) -> Iterator[int]:
             "--no-sync",
             "data",
         ]
-        subprocess.run(initialize, cwd=folder, user=USER, check=True)
+        subprocess.run(initialize, cwd=folder, user=USER, check=True, stdout=subprocess.DEVNULL)
         serve = [f"{programs}/postgres", "-D", "data", "-h", HOST, "-p", str(port), "-k", "", "-F"]
         with subprocess.Popen(serve, cwd=folder, user=USER) as server:
             try:
