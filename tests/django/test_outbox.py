@@ -250,12 +250,13 @@ def test_row_goes_only_to_its_own_destination(
 ) -> None:
     with commit_without_sending():
         site.tasks.echo.enqueue()
+    get_model().objects.update(queue_id="")  # as in an outage, so that the queue's ID does not decide
     pass_time(minutes=11)
     connection: dict[str, Any] = {"url": server.url, "principal": None} | other
     alias = connection.pop("backend", "default")
     site.configure(**connection)
-    api.task_backends[alias].outbox().sweep()
-    assert [row["attempts"] for row in list_outbox()] == [0]
+    with api.task_backends[alias].outbox().serving([], burst=True):
+        assert [row["attempts"] for row in list_outbox()] == [0]
     assert f"nothing sends those of backend default, profile {site.queue.profile}, project shop" in caplog.text
 
 
