@@ -54,7 +54,7 @@ def remove_worktrees(directory: Path) -> None:
     # Find the worktrees by their `.git` files, because Git's records miss one that was moved or copied.
     for link in list(directory.rglob(".git")):
         # Leave a worktree that cannot be read or removed to `clean_files`, which cleans it like any other folder.
-        with suppress(OSError, ValueError):
+        with suppress(OSError, ValueError, RecursionError):
             if link.is_file() and _read_git_link(link).parent in record_folders:
                 remove(link.parent)
     for folder in record_folders:
