@@ -62,7 +62,7 @@ def test_new_job_is_queued_and_claimable(queue: Queue, clock: Clock) -> None:
         "attempt_log": [],
         **dict.fromkeys(("fence", "last_error")),
         **dict.fromkeys(("result", "progress", "lane", "payload")),
-        "tick": None,
+        **dict.fromkeys(("tick", "stopping_until", "waiting_for")),
         **dict.fromkeys(("lane_id", "owner", "holder", "lease_until", "due_at", "start_by", "result_ref", "reason")),
         "created_at": "2027-01-15T08:00:00.000Z",
         "changed_at": "2027-01-15T08:00:00.000Z",
