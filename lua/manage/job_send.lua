@@ -13,15 +13,21 @@ local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Records = require('engine.store.records')
 local Script = require('entry.script')
+local Stopping = require('engine.store.stopping')
 local Transitions = require('engine.lifecycle.transitions')
 local Values = require('engine.store.values')
 local Views = require('engine.views.views')
 
+-- Other delays stay: the creator's before the first claim, a retry's backoff, and the wait for a cancelled run to stop.
+local function is_deferred(ctx, job)
+  local is_delayed = job.fence and job.due_at and Views.job(ctx, job.id).status == 'delayed'
+  return is_delayed and not Stopping.ends_at(ctx, job.id)
+end
+
 local function wake(ctx, job)
   if job.state == 'claimed' then
     redis.call('HSET', job.key, 'messaged', job.fence)
-  -- A delay before the first claim is its creator's, and stays. So does the backoff of a retry.
-  elseif job.fence and job.due_at and Views.job(ctx, job.id).status == 'delayed' then
+  elseif is_deferred(ctx, job) then
     Transitions.expedite(ctx, job)
   end
 end

@@ -103,3 +103,15 @@ def test_job_whose_lease_has_expired_ends_at_once(client: Client, clock: Clock) 
     run(client)
     clock.advance(LEASE_SECONDS)
     assert client.batch_cancel(batch_id).status == "failed"
+
+
+@pytest.mark.parametrize("stop", ["stopped", "expired"], indirect=True)
+def test_message_does_not_start_a_retry_before_the_stop(client: Client, stop: Stop) -> None:
+    job_id = client.enqueue(kind="k", project="p").job_id
+    claim = run(client)
+    client.cancel(job_id)
+    client.retry(job_id)
+    client.send(job_id, "approval")
+    assert not run(client)
+    stop(claim)
+    assert run(client).job_id == job_id
