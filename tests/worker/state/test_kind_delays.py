@@ -5,6 +5,8 @@ from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.state.commands import FinishAndClaim, Start
 from shampoo_queue.worker.state.leases import Lease
+from shampoo_queue.worker.state.shared import SharedSlots
+from shampoo_queue.worker.state.slots import Slots
 from tests.worker.handlers import handle
 from tests.worker.state.machine_driver import Driver, claim
 
@@ -41,3 +43,15 @@ def test_jobs_in_line_or_in_flight_go_back_to_their_place() -> None:
     assert [lease.claim for command in driver.take(Start) for lease in command.leases] == [other]
     returned = [(each.claim, each.outcome, each.keep_place) for each in driver.reply().outcomes]
     assert returned == [(in_line, "deferred", True), (running.claim, "deferred", False), (in_flight, "deferred", True)]
+
+
+def test_job_in_another_profiles_line_goes_back_too() -> None:
+    shared = SharedSlots(Slots([Handler("k", handle, concurrency=1)], None, None))
+    first, second = (Driver(shared=shared, profile=name) for name in "ab")
+    (running,) = first.start(claim())
+    in_line = claim()
+    second.machine.jobs.accept([in_line], second.now, 0.5, second.now)
+    back_off(first, running, 30)
+    second.advance(0.5)
+    assert second.take(Start) == []
+    assert [each.claim for call in second.take(FinishAndClaim) for each in call.outcomes] == [in_line]
