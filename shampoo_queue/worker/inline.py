@@ -241,7 +241,7 @@ class InlineWorker:
             for hook in self._hooks.on_claim:
                 call_hook(hook, job)
             if handler.runs_in == "async":
-                result = run_coroutine(self._call_async(handler, job))
+                result = run_coroutine(self._call_async(handler, job, lease_handle))
             else:
                 result = self._call(handler, job)
             if lease_handle.is_overdue():
@@ -270,7 +270,8 @@ class InlineWorker:
             _raise_unless_job_error(error)
             return HandlerResult.from_error(error, handler.retry_filter)
 
-    async def _call_async(self, handler: Handler, job: Job) -> HandlerResult:
+    async def _call_async(self, handler: Handler, job: Job, lease_handle: InlineLeaseHandle) -> HandlerResult:
+        lease_handle.task = asyncio.current_task()
         try:
             async with asyncio.timeout(handler.time_limit):
                 value = await invoke_async(handler.function, self._hooks.middleware, job, clean_up=False)
@@ -278,6 +279,8 @@ class InlineWorker:
         except BaseException as error:
             _raise_unless_job_error(error)
             return HandlerResult.from_error(error, handler.retry_filter)
+        finally:
+            lease_handle.task = None
 
     def _finish(self, claim: JobClaimResult, job: Job, result: HandlerResult, lease_handle: InlineLeaseHandle) -> None:
         if lease_handle.find_problem():

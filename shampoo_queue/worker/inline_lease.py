@@ -1,5 +1,6 @@
 """The lease of a job that an inline worker runs, which calls the queue directly."""
 
+import asyncio
 import time
 from collections.abc import Callable
 from typing import Any
@@ -25,6 +26,7 @@ class InlineLeaseHandle(ClaimHandle):
         self._started_at = time.monotonic()
         self._log = LogBuffer(claim)
         self.has_timeout = False  # whether the job's latest `receive` has one
+        self.task: asyncio.Task[Any] | None = None  # that of an async handler, while it runs
 
     @property
     def client(self) -> Client:
@@ -73,6 +75,9 @@ class InlineLeaseHandle(ClaimHandle):
         if self.suspension:
             raise Suspended(self.suspension.reason)
         self._raise_if_lost()
+
+    def find_task(self) -> asyncio.Task[Any] | None:
+        return self.task
 
     def receive_message(self, name: str, timeout_seconds: float | None) -> str | None:
         self.has_timeout = timeout_seconds is not None

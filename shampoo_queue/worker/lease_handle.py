@@ -128,6 +128,9 @@ class WorkerLeaseHandle(ClaimHandle):
         if lease.interrupted_by_shutdown or (is_safe_point and self._shutdown.has_begun):
             self.suspend(SHUTDOWN_REASON)
 
+    def find_task(self) -> asyncio.Task[Any] | None:
+        return cast("asyncio.Task[Any] | None", self._lease.task)
+
     def suspend(self, reason: str, delay_seconds: float = 0.0) -> NoReturn:
         try:
             super().suspend(reason, delay_seconds)

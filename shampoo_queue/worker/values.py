@@ -1,5 +1,6 @@
 """One run's view of its job's values, steps and messages, behind `Job.save`, `load`, `step` and `receive`."""
 
+import asyncio
 import json
 import threading
 from collections.abc import Iterator
@@ -18,6 +19,7 @@ class Suspended(BaseException):
 
     Raised by `Job.receive`, `Job.save` and `Job.step`. It is no `Exception`, so that ``except Exception`` lets it pass.
     Catching it changes nothing: the job still goes back, without using an attempt.
+    In a task that an async handler has started, those calls cancel that task and the handler instead.
     """
 
 
@@ -37,6 +39,10 @@ class ValueChannel:
 
     def check_run(self, is_safe_point: bool) -> None:
         """Raise `Suspended` or `Lost` if the run must end here. A stopping worker ends it only at a safe point."""
+
+    def find_task(self) -> asyncio.Task[Any] | None:
+        """Return the task of an async handler."""
+        return None
 
 
 class RunValues:
@@ -68,6 +74,10 @@ class RunValues:
     def save(self, name: str, value: Any) -> None:
         """Store plain JSON."""
         self._store("value", check_value_name(name), encode_plain(value))
+
+    async def asave(self, name: str, value: Any) -> None:
+        """Like `save`. Encodes the value on the event loop, so that no other task changes it meanwhile."""
+        await asyncio.to_thread(self._store, "value", check_value_name(name), encode_plain(value))
 
     def load(self, name: str, default: Any) -> Any:
         """Return a new copy of a saved value."""

@@ -136,6 +136,21 @@ def test_async_job_waits_for_two_messages_at_once(app: App) -> None:
         assert asyncio.run(main()) == ["legal", "security"]
 
 
+def test_gather_does_not_turn_a_wait_into_a_result(app: App) -> None:
+    answers: list[Any] = []
+
+    @app.job
+    async def release() -> None:
+        answers.extend(await asyncio.gather(current_job().areceive("legal"), return_exceptions=True))
+
+    with app.testing() as worker:
+        handle = release.enqueue()
+        worker.drain()
+        handle.send("legal", "yes")
+        handle.result()
+    assert answers == ["yes"]
+
+
 def test_kind_delay_holds_back_only_its_kind(app: App) -> None:
     calls: list[str] = []
 

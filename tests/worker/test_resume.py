@@ -1,7 +1,11 @@
 """Jobs that resume from their values and steps, and wait for messages."""
 
-from collections.abc import Callable
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -61,6 +65,100 @@ def test_stopping_worker_stores_the_step_and_gives_back_an_only_attempt(
     assert (job.status, job.attempts, job.start_by) == ("queued", 0, None)
     harness.burst(make_refunder(pool))
     assert (harness.job(job_id).result, (tmp_path / "calls").read_text()) == ("[true,1]", "x")
+
+
+async def run_in_group(*calls: Any) -> None:
+    async with asyncio.TaskGroup() as group:
+        for call in calls:
+            group.create_task(call)
+
+
+each_way_to_join = pytest.mark.parametrize("join", [asyncio.gather, run_in_group])
+
+
+@each_way_to_join
+def test_wait_lets_the_steps_beside_it_finish(harness: Harness, join: Callable[..., Awaitable[Any]]) -> None:
+    charges: list[str] = []
+
+    async def handle(job: Job) -> None:
+        charging = asyncio.Event()
+
+        async def charge() -> None:
+            charges.append("card")
+            charging.set()
+            await asyncio.sleep(0.1)
+
+        async def ask() -> None:
+            if not await job.aload("asked"):
+                await charging.wait()
+                await job.asave("asked", True)
+            await job.areceive("approval")
+
+        await join(job.astep("charge", charge), job.astep("ask", ask))
+
+    job_id = harness.create()
+    harness.burst(make_worker(handle))
+    assert harness.conductor.call("job_load", {"job_id": job_id})["steps"] == {"charge": None}
+    harness.conductor.send(job_id, "approval")
+    harness.burst(make_worker(handle))
+    assert (harness.job(job_id).status, charges) == ("completed", ["card"])
+
+
+@each_way_to_join
+def test_stopping_worker_stores_every_step_that_has_begun(
+    harness: Harness, join: Callable[..., Awaitable[Any]]
+) -> None:
+    async def handle(job: Job) -> None:
+        all_begun = asyncio.Barrier(3)
+
+        async def work(seconds: float) -> None:
+            await all_begun.wait()
+            worker.stop()
+            await asyncio.sleep(seconds)
+
+        await join(*(job.astep(str(seconds), work, seconds) for seconds in (0, 0.05, 0.1)))
+
+    worker, job_id = make_worker(handle), harness.create()
+    assert harness.burst(worker).deferred == 1
+    assert set(harness.conductor.call("job_load", {"job_id": job_id})["steps"]) == {"0", "0.05", "0.1"}
+
+
+@pytest.mark.parametrize("join", [asyncio.gather, partial(asyncio.gather, return_exceptions=True), run_in_group])
+def test_wait_in_a_task_leaves_the_handler_after_its_clean_up(
+    harness: Harness, join: Callable[..., Awaitable[Any]]
+) -> None:
+    reached: list[str] = []
+
+    async def handle(job: Job) -> None:
+        try:
+            await join(job.areceive("legal"), job.areceive("security", timeout=60))
+            reached.append("payment")
+        finally:
+            await asyncio.sleep(0.01)
+            reached.append("clean-up")
+
+    job_id = harness.create()
+    assert harness.burst(make_worker(handle)).deferred == 1
+    assert (reached, harness.delay_seconds(job_id) <= 60) == (["clean-up"], True)
+
+
+def test_async_save_stores_the_value_as_it_was_at_the_call(harness: Harness) -> None:
+    async def handle(job: Job) -> Any:
+        busy = ThreadPoolExecutor(1)
+        asyncio.get_running_loop().set_default_executor(busy)
+        changed = threading.Event()
+        busy.submit(changed.wait)
+        rows = [1]
+        saving = asyncio.create_task(job.asave("rows", rows))
+        await asyncio.sleep(0)
+        rows.append(2)
+        changed.set()
+        await saving
+        return await job.aload("rows")
+
+    job_id = harness.create()
+    harness.burst(make_worker(handle))
+    assert harness.job(job_id).result == "[1]"
 
 
 def test_swallowed_suspension_still_defers_and_starts_no_step(harness: Harness) -> None:

@@ -1,0 +1,58 @@
+"""How an async handler is left when one of its tasks is suspended, while others may be in the middle of a step."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from concurrent.futures import Future, InvalidStateError
+from contextlib import asynccontextmanager, suppress
+from contextvars import ContextVar
+
+from shampoo_queue.worker.values import Suspended, ValueChannel
+
+# The calls that the current code is inside of. A step's function may make calls of its own.
+_enclosing_calls: ContextVar[tuple[Future[None], ...]] = ContextVar("enclosing_calls", default=())
+
+
+class AsyncCalls:
+    """One run's unfinished calls of `Job.asave`, `Job.astep` and `Job.areceive`, on any event loop."""
+
+    def __init__(self, channel: ValueChannel) -> None:
+        self._channel = channel
+        self._unfinished: set[Future[None]] = set()
+        self._is_leaving = False
+
+    @asynccontextmanager
+    async def track(self) -> AsyncIterator[None]:
+        """Hold back a call's `Suspended` until the other calls have ended. A step that is cut off would run again."""
+        call: Future[None] = Future()
+        calls = (*_enclosing_calls.get(), call)
+        self._unfinished.add(call)
+        try:
+            with _enclosing_calls.set(calls):
+                yield
+        except Suspended:
+            self._end(*calls)  # or two steps that each have a suspended call inside would wait for each other
+            if others := self._unfinished.copy():
+                await asyncio.wait(map(asyncio.wrap_future, others))
+            self._cancel_handler()
+            raise
+        finally:
+            self._end(call)
+
+    def _end(self, *calls: Future[None]) -> None:
+        for call in calls:
+            self._unfinished.discard(call)
+            with suppress(InvalidStateError):  # it has ended already
+                call.set_result(None)
+
+    def _cancel_handler(self) -> None:
+        """In a task that the handler has started, cancel both.
+
+        Its `Suspended` might never be raised in the handler: ``gather(return_exceptions=True)`` makes a result of it.
+        """
+        is_first, self._is_leaving = not self._is_leaving, True
+        task = self._channel.find_task()
+        if task is None or task is asyncio.current_task() or task.get_loop() is not asyncio.get_running_loop():
+            return
+        if is_first and not task.cancelling():  # a second cancellation would interrupt the handler's clean-up
+            task.cancel()
+        raise asyncio.CancelledError
