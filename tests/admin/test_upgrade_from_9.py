@@ -36,7 +36,7 @@ def downgrade(queue: Queue) -> None:
         elif family == "batch_jobs" and parts.endswith(":results"):
             queue.command("DEL", key)
         elif family == "batch":
-            queue.command("HDEL", key, "deleted_results")
+            queue.command("HDEL", key, "deleted_results", "last_position")
     for member in queue.command("ZRANGE", queue.key("rechecks"), 0, -1):
         if member.startswith(b"queue "):
             at = int(queue.command("ZSCORE", queue.key("rechecks"), member))
@@ -201,3 +201,12 @@ def test_interrupted_cancellation_goes_on_and_its_jobs_do_not_count(queue: Queue
     set_retention(queue, keep_failed=0)
     assert not client.job_claim()
     assert (counts(client, batch_id), prune_jobs(queue)) == (("failed", 0, 0, 150), 0)
+
+
+def test_later_job_does_not_wait_until_a_stored_batch_is_cleared(queue: Queue, client: Client) -> None:
+    batch_id, _ = fill(client, 350)
+    later = client.enqueue(kind="k", project="p").job_id
+    upgrade(queue)
+    client.execute(cancel_some(client.caller, batch_id))
+    assert client.job_claim().job_id == later
+    assert client.batch(batch_id).clearing

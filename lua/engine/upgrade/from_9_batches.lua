@@ -12,6 +12,8 @@ local From9Batches = {}
 -- Gives a batch whose jobs are all counted the status that they imply. Returns 1 if that is a change.
 local function settle(ctx, batch)
   call('HDEL', batch.key, 'pending_cursor', 'failed_cursor')
+  -- The offset only grows, so no job of the batch can have had a higher first position.
+  Batches.set(batch, { last_position = batch.last_event + ctx.offset })
   if batch.cancelled and Batches.count_pending(ctx, batch) > 0 then
     Batches.set(batch, { cancel_cursor = 0 })
     Batches.request_upkeep(ctx, batch, 0)
