@@ -59,15 +59,12 @@ def add_fields(value: Any) -> Any:
 
 @pytest.fixture
 def newer_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Add fields to every reply, and an item to those that are tuples."""
+    """Add fields to every reply."""
     send = httpx2.Client.send
 
     def grow(http: httpx2.Client, request: httpx2.Request, stream: bool) -> httpx2.Response:
         response = send(http, request)
-        document = add_fields(response.json())
-        if request.url.path.endswith(("worker.exchange.v1", "batch.finish_and_claim.v1")):
-            document["items"].append({"value": 1})
-        return httpx2.Response(response.status_code, json=document)
+        return httpx2.Response(response.status_code, json=add_fields(response.json()))
 
     monkeypatch.setattr(httpx2.Client, "send", grow)
 

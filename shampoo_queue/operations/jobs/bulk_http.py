@@ -118,7 +118,7 @@ class FinishAndClaimRequest(HttpRequest):
         super().__init__(items, remote, build)
 
     def _store(self, reply: Any) -> None:
-        self.results, self.claims, *_ = reply  # a newer server may append items
+        self.results, self.claims = reply
 
 
 class HttpBulkCall(BulkCall[HttpRequest]):

@@ -12,7 +12,7 @@ from examples.sentry_app import app
 from shampoo_queue import Defer, Fail, Job
 from shampoo_queue.worker import JobResult
 
-# Version 2 of the SDK turns logged errors into events by default, and version 3 on request.
+# The SDK turns logged errors into events only on request.
 logging.getLogger("shampoo_queue").addHandler(EventHandler(logging.ERROR))
 all_started = asyncio.Barrier(2)
 
