@@ -74,7 +74,7 @@ local function allowance(ctx, rotation, project, kind)
   return Controls.capacity(ctx, kind) - ahead
 end
 
--- Whether the claim has found only jobs of a cancelled batch in a queue (see leases.lua).
+-- Whether the claim has found only jobs of a cancelled batch in a queue (see passing.lua).
 local function is_passed(ctx, project, kind)
   return ctx.batches_due == 0 and Queues.get(ctx, project, kind).is_passed
 end

@@ -17,6 +17,7 @@ local Limits = require('limits')
 local Memo = require('lib.memo')
 local Metrics = require('engine.store.metrics')
 local Options = require('engine.store.options')
+local Passing = require('engine.claim.passing')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
 local RateWaits = require('engine.scheduling.rate_waits')
@@ -188,18 +189,6 @@ local function exhaust(ctx, queue, job_id, since)
   Index.add(ctx, queue, job)
 end
 
--- Has the claim continue behind the last job of a cancelled batch, so that later jobs need not wait until the batch is
--- cleared. If the claim is there already, it has no more to take from this queue.
-local function pass_batch(queue, batch, job_key)
-  local last = batch.last_position - (NUMBER[call('HGET', job_key, 'priority')] or 0) * Queues.PRIORITY_STEP
-  if last > (queue.passed_to or -math.huge) then
-    queue.passed_to = last
-  else
-    queue.is_passed = true
-  end
-  return PASSED
-end
-
 -- Claims one job, in five stages: read it, check it, write the claim, add it to the chunk, and choose its index. An
 -- index is the name of one of the queue's sorted sets, which `Queues.key` turns into a key. Returns one of:
 --
@@ -230,7 +219,8 @@ local function lease(ctx, chunk, queue, job_id, group, group_limit)
   -- Stage 2: check that the job can be claimed, and read its payload.
   local cancelled = batch_id and ctx.batches_due == 0 and BatchCancellation.find_clearing(ctx, batch_id, key)
   if cancelled and state ~= 'completed' and state ~= 'failed' then
-    return pass_batch(queue, cancelled, key)
+    Passing.pass(ctx, queue, cancelled, job_id, group)
+    return PASSED
   end
   local declared = chunk.max_attempts and not max_attempts and find_declared_attempts(chunk, key)
   if chunk.is_ahead and not Ahead.admits_job(fence, declared and chunk.max_attempts or attempt_limit, start_by) then

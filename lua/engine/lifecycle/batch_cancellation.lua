@@ -1,6 +1,6 @@
 -- Cancels a batch, and undoes that. Accepting a cancellation only marks the batch, so it takes effect at once at any
 -- size. batch_upkeep.lua then clears the batch, by cancelling its pending jobs in steps. Until it has, claims pass
--- over those jobs (see leases.lua).
+-- over those jobs (see passing.lua).
 --
 -- The failed jobs of a cancelled batch stay failed, unless a retry names one of them or the batch. Such a retry spares
 -- its job from the current cancellation, and no other job.

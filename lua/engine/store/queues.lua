@@ -33,7 +33,8 @@
 --   metrics               buffered counts and durations
 -- controls.lua
 --   freed_slots           how many slots of the kind's concurrency limit this call has freed in the queue
--- leases.lua
+-- passing.lua
+--   searches              how often the claim has searched for the end of a cancelled batch
 --   passed_to, is_passed  the score after which a claim continues because of a cancelled batch, and whether it has
 --                         found nothing to take there
 -- idle_workers.lua

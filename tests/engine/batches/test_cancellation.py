@@ -8,7 +8,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract.errors import BatchClosed
 from shampoo_queue.operations.batches import cancel_some
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
-from tests.support.queue import Queue
+from tests.support.queue import Clock, Queue
 
 
 def begin_cancel(client: Client, batch_id: str) -> None:
@@ -27,6 +27,28 @@ def test_job_behind_a_cancelled_batch_does_not_wait_until_it_is_cleared(
     assert [claim.job_id for claim in client.claim_many(5, kind=claimed_kind)[:1]] == [later]
     assert not client.job_claim(kind=claimed_kind)
     assert counts(client, batch_id) == ("failed", 0, 0, 350)
+
+
+@pytest.mark.parametrize("cause", ["retry", "parent", "delay"])
+@pytest.mark.parametrize(("priority", "groups"), [(0, 0), (5, 0), (0, 1), (-1, 350)])
+def test_claim_passes_a_cancelled_batch_that_was_queued_late(
+    queue: Queue, client: Client, clock: Clock, cause: str, priority: int, groups: int
+) -> None:
+    parent = follow(client)
+    options: dict[str, Any] = {"retry": {}, "parent": {"after": [parent]}, "delay": {"delay_seconds": 1}}[cause]
+    batch_id = client.batch_create("b", project="p").batch_id
+    options |= {"kind": "k", "batch_id": batch_id, "priority": priority}
+    jobs = client.create_many(options | ({"group": f"g{n % groups}"} if groups else {}) for n in range(350))
+    client.complete(client.job_claim(kind="follow_up"))
+    if cause == "retry":
+        client.batch_cancel(batch_id)
+        queue.shampoo.ops.retry_many([job.job_id for job in jobs])
+    clock.advance(1)
+    queue.shampoo.ops.expire()
+    later = [client.enqueue(kind="k", project="p", priority=level).job_id for level in (priority, priority, -2)]
+    begin_cancel(client, batch_id)
+    assert [claim.job_id for claim in client.claim_many(3, kind="k")] == later
+    assert client.batch(batch_id).pending == 150  # the cancellation and one claim have each done a step
 
 
 @pytest.mark.parametrize(("later_kind", "claimed_kind"), [("k", "k"), ("other", None)])
