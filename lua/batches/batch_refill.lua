@@ -1,5 +1,5 @@
 -- Retries some of the jobs that were cancelled because their batch's filler had failed. The filler's next run calls it
--- after batch_create has reopened the batch, until it has been through the batch's failed jobs.
+-- once the batch is open again, until it has been through the batch's failed jobs.
 -- Flags:     allow-oom
 -- Arguments: batch ID, the fence of the filler's run, cursor (a job's creation event, or 0)
 -- Reply:     effect (such as 'written'); the next cursor, or 0 at the end; the report of revival.lua; the error that

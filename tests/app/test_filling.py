@@ -342,6 +342,36 @@ def test_failure_cancels_the_open_batch_and_a_retry_undoes_that(connected: App) 
     assert (jobs.retry(), sorted(jobs.pages), jobs.combined) == ("completed", list(range(230)), [list(range(230))])
 
 
+def test_retry_reopens_the_batch_at_once_and_another_failure_cancels_it_again(connected: App) -> None:
+    jobs, client = FailingSplit(connected, 3), connected.client
+    assert client.retry(jobs.job_id).dependents_retried == 1
+    batch = client.batch(jobs.batch_id)
+    assert (batch.status, batch.cancelled, jobs.last.info().status) == ("open", False, "blocked")
+    client.fail(client.job_claim(kind="split"))  # before its `app.batch()`
+    assert (client.batch_wait(jobs.batch_id, timeout=30).cancelled, jobs.last.info().status) == (True, "failed")
+    assert (jobs.retry(), jobs.combined) == ("completed", [[0, 1, 2]])
+
+
+def test_retry_of_an_outer_batch_revives_the_follow_up_of_an_inner_one(connected: App, queue: Queue) -> None:
+    jobs = Pipeline(connected)
+    runs: list[None] = []
+
+    @connected.job(max_attempts=1)
+    def chapter() -> None:
+        runs.append(None)
+        with connected.batch("pages") as batch:
+            jobs.page.options(batch=batch).enqueue(1)
+            jobs.combine.options(after=[batch], batch=current_job().batch_id).enqueue(batch.batch_id)
+            fail_first_run(len(runs) == 1)
+
+    with connected.batch("book") as book:
+        chapter.options(batch=book).enqueue()
+    connected.run(burst=True)
+    assert Cli(queue).done("job", "retry", "--batch", book.batch_id, "--yes")["rejected"] == {}
+    connected.run(burst=True)
+    assert (book.info().status, jobs.combined) == ("completed", [[1]])
+
+
 def test_retry_never_undoes_an_operators_cancellation(connected: App, queue: Queue) -> None:
     jobs = FailingSplit(connected, 3)
     queue.shampoo.ops.batch_cancel(jobs.batch_id)

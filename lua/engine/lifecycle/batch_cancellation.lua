@@ -43,11 +43,14 @@ function BatchCancellation.lift(ctx, batch)
 end
 
 -- Opens a batch again that was cancelled while open, for its filler's next run. A caller's cancellation stays.
+-- Returns whether it has opened the batch.
 function BatchCancellation.reopen(ctx, batch)
   if batch.incomplete and (batch.cancelled_for or not batch.cancelled) then
     Batches.set(batch, { closed_at = false, incomplete = false })
     BatchCancellation.lift(ctx, batch)
+    return true
   end
+  return false
 end
 
 -- Lifts a cancellation whose jobs have all been retried one by one.

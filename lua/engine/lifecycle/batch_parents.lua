@@ -61,9 +61,15 @@ end
 -- Makes a dependent that may be a batch wait again for a job that had failed it. Returns whether it did.
 function BatchParents.parent_retried(ctx, batch_id, job_id)
   local batch = Batches.get_parent(ctx, batch_id)
-  local score = batch and call('ZSCORE', Batches.jobs_key(ctx, batch, 'awaited'), job_id)
-  if tonumber(score) ~= Batches.AWAITED.failed or Dependencies.outcome(ctx, job_id) then
+  if not batch or Dependencies.outcome(ctx, job_id) then
     return false
+  end
+  local is_reopened = batch.filler == job_id and BatchCancellation.reopen(ctx, batch)
+  if is_reopened then
+    link(ctx, batch, job_id)
+  end
+  if tonumber(call('ZSCORE', Batches.jobs_key(ctx, batch, 'awaited'), job_id)) ~= Batches.AWAITED.failed then
+    return is_reopened
   end
   BatchParents.await(ctx, batch, job_id)
   return true
