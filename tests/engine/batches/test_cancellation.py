@@ -35,9 +35,9 @@ def test_claim_passes_a_cancelled_batch_that_was_queued_late(
     queue: Queue, client: Client, clock: Clock, cause: str, priority: int, groups: int
 ) -> None:
     parent = follow(client)
-    options: dict[str, Any] = {"retry": {}, "parent": {"after": [parent]}, "delay": {"delay_seconds": 1}}[cause]
+    waits: dict[str, dict[str, Any]] = {"retry": {}, "parent": {"after": [parent]}, "delay": {"delay_seconds": 1}}
     batch_id = client.batch_create("b", project="p").batch_id
-    options |= {"kind": "k", "batch_id": batch_id, "priority": priority}
+    options = waits[cause] | {"kind": "k", "batch_id": batch_id, "priority": priority}
     jobs = client.create_many(options | ({"group": f"g{n % groups}"} if groups else {}) for n in range(350))
     client.complete(client.job_claim(kind="follow_up"))
     if cause == "retry":
