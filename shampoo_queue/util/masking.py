@@ -34,7 +34,10 @@ _PORT = r"[0-9]{1,5} | port | %[sd] | <\w*port> | \$ \w*port | \$? \{ [\w.]* (?:
 _USER_AND_COLON = re.compile(
     rf"[^:\[]*+ : (?! (?:{_PORT}) (?: [,:;.)\]}}>'`\\\x1b] | $ ) | $ )", re.IGNORECASE | re.VERBOSE
 )
-_HOST_AND_PORT = rf"(?ix) \[ [^\]]*+ \] (?: : (?:{_PORT}) )? | [^:]++ : (?:{_PORT})"
+# After a name without a dot, an unusual short port is more likely the start of a password, as in `s3://ANN:7/x@bucket`.
+_HOST_AND_PORT = rf"""(?ix)
+    \[ [^\]]*+ \] (?: : (?:{_PORT}) )? | (?! [^:.]++ : (?! 80$ | 443$ ) [0-9]{{1,3}} $ ) [^:]++ : (?:{_PORT})
+    """
 # The path of these URLs has no @, so in `redis://ann:12/x@host`, what looks like a port is the start of a password.
 _DATABASE_SCHEME = r"(?i)redis|valkey|sentinel|postgres|sql|mariadb|mongo|oracle|clickhouse|amqp|smtp"
 _PARAMETER = r'(?P<separator>[?&#])(?P<name>[^=?&#\s"]++)=(?P<value>[^&\s"]++)'
@@ -124,8 +127,9 @@ _COMMON_WORD = rf"""(?x) (?<!\S) (?:
     {_PROSE} | an? | the | this | that | it | your? | no | of | by | at | from | be | been | have | should | too
     | please | check | denied | failed | found | unknown | revoked | rejected | wrong | incorrect | empty | lacks
 ) [,.:;!)]*+ (?!\S)"""
+_COMPLAINT = r"(?i)\b(?:invalid|bad|wrong|incorrect|missing|unknown|expired|failed)[ ]\Z"
 _FIRST_WORD = r"\(?(?:[A-Z]{2,4}|[A-Za-z][a-z']{0,9})[,.:;]?"
-_LIKE_CREDENTIAL = r"(?!\W*\w+://)(?:.*=|\S{20}|(?=.*[0-9])(?=.*[A-Za-z])\S{7}|.*[0-9]{6})"
+_LIKE_CREDENTIAL = r"(?!\W*\w+://)(?:.*=|\S{16}|(?=.*[0-9])(?=.*[A-Za-z])\S{7}|.*[0-9]{6})"
 # Other programs have a `-u` too, so it is searched for only from `curl` to the end of that command.
 _CURL_COMMAND = re.compile(r"\bcurl\b (?: \\\n | (?! [|&;] [ ]++ [\w./-]++ [ ] ) . )*+", re.VERBOSE)
 _CURL_USER = rf"""(?x)
@@ -378,26 +382,32 @@ def _mask_bare_value(match: re.Match[str]) -> str:
         return match.expand(rf"\g<field>\g<number>\g<setting>\g<scheme>{MASK}")
     value = match[0][len(header) :]
     # A password can consist of words, and so can the value in a list of cookies.
-    if "password" in header.lower() or re.match(r"[^\s=]++=[^\s=]", value) or not re.search(_COMMON_WORD, value):
+    if "password" in header.lower() or re.match(r"[^\s=]++=[^\s=]", value):
         return header + MASK
-    has_scheme = "authorization" in header.lower() and value[0].isupper()  # as in "Token abc was rejected"
-    return header + _mask_sentence(value, has_scheme=has_scheme)
+    starts_sentence = re.match(_COMMON_WORD, value.lower().removeprefix("key "))
+    has_scheme = "authorization" in header.lower() and not starts_sentence  # as in "Token abc was rejected"
+    if re.search(_COMPLAINT, match.string[max(match.start() - 12, 0) : match.start()]):
+        is_sentence = starts_sentence or " " in value.strip()
+    else:  # this is probably a real header, whose value comes first
+        is_sentence = starts_sentence or (has_scheme and re.search(_COMMON_WORD, value))
+    return header + (_mask_sentence(value, has_scheme=has_scheme) if is_sentence else MASK)
 
 
 def _mask_sentence(sentence: str, *, has_scheme: bool) -> str:
     """Mask the words that may be credentials in the text after a header's name."""
-    words = sentence.split(" ")
-    masked = []
-    for index, word in enumerate(words):
-        previous = words[index - 1] if index else ""
-        if previous.lower() in ("basic", "bearer") or (has_scheme and index == 1):
-            is_secret = word != "token" and not re.match(_COMMON_WORD, word)
-        elif not index or (previous.endswith(":") and is_secret_name(previous[-40:-1])):
+    parts = re.split("( +)", sentence)  # the words are at the even positions
+    for position, word in enumerate(words := parts[::2]):
+        previous = words[position - 1] if position else ""
+        follows_name = previous.endswith(":") and is_secret_name(previous[-40:-1])
+        if follows_name or previous.lower() in ("basic", "bearer") or (has_scheme and position == 1):
+            is_secret = word.lower() not in ("token", "basic", "bearer") and not re.match(_COMMON_WORD, word)
+        elif not position:
             is_secret = not re.fullmatch(_FIRST_WORD, word)
         else:
             is_secret = bool(re.match(_LIKE_CREDENTIAL, word))
-        masked.append(_mask_word(word) if is_secret and word else word)
-    return " ".join(masked)
+        if is_secret and word:
+            parts[2 * position] = _mask_word(word)
+    return "".join(parts)
 
 
 def _prefix(pattern: re.Pattern[str], text: str) -> str:
