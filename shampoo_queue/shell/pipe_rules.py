@@ -11,7 +11,8 @@ from shampoo_queue.shell.syntax import Command, Pipeline, Script
 
 _TEST_PROGRAMS = ("test", "[")
 _QUESTION = re.compile(r"[ef]?grep\b.*\s(?:-[a-zA-Z]*q|--quiet)")
-_GREP_PROGRAMS = ("grep", "egrep", "fgrep")
+_GREP = re.compile(r"""(?:(?:command|env|\w+=\S*) )*['"\\]?(?:\S*/)?[efz]?grep['"]?(?!\S)""")
+_LOOP = re.compile(r"(?:for|while|until)\s")
 _KILL_PROGRAMS = frozenset({"kill", "pkill", "killall"})
 # `exit 1` or the like, alone or as the last command of a group. It must not be conditional, as after `||`.
 _FAILS = re.compile(
@@ -31,12 +32,13 @@ class Pipe(NamedTuple):
     pipeline: Pipeline
     is_tested: bool  # the command acts on its status, so a failure is not reported
     is_retried: bool  # it comes before `&& break` or `&& return`, so only its last run is reported
+    retry_loop: Command | None  # the loop that this leaves. When that starts again, its earlier failure stands
 
 
 def list_pipes(script: Script) -> list[Pipe]:
     """Return the pipes to watch, with the inner ones first. The others keep the status of their last stage."""
     tested = _list_tested(script)
-    retried = [pipeline for pipeline in script.pipelines if _is_retried(script, pipeline)]
+    exits = [(pipeline, step) for pipeline in script.pipelines if (step := _find_exit(script, pipeline))]
     pipes = []
     for pipeline in script.pipelines:
         if len(pipeline.stages) == 1:
@@ -45,7 +47,8 @@ def list_pipes(script: Script) -> list[Pipe]:
         # In `if { dump | grep x; } > file`, grep writes a file too.
         is_search = ends_in_search(pipeline) and any(not outer.stages[-1].writes_file for outer in tests)
         if not is_search and (tests or not _is_detached(script, pipeline)):
-            pipes.append(Pipe(pipeline, bool(tests), _is_within(pipeline, retried)))
+            step = next((step for outer, step in exits if _is_within(pipeline, [outer])), None)
+            pipes.append(Pipe(pipeline, bool(tests), bool(step), _find_left_loop(script, step) if step else None))
     return pipes
 
 
@@ -55,7 +58,7 @@ def ends_in_search(pipeline: Pipeline) -> bool:
     A test of such a pipe asks for grep's answer. With the writer's status, ``! pytest | grep FAILED`` would pass.
     """
     last = pipeline.stages[-1]
-    return bool(last.words) and last.words[0].text.rpartition("/")[2] in _GREP_PROGRAMS and not last.writes_file
+    return bool(_GREP.match(" ".join(word.text for word in last.words))) and not last.writes_file
 
 
 def list_tested_calls(script: Script) -> list[Command]:
@@ -113,11 +116,20 @@ def _is_tested(script: Script, pipeline: Pipeline) -> bool:
     return bool(reader)
 
 
-def _is_retried(script: Script, pipeline: Pipeline) -> bool:
-    """Return whether a pipeline's success leads to ``break`` or ``return``, also as in ``&& { echo ok; break; }``."""
+def _find_exit(script: Script, pipeline: Pipeline) -> Command | None:
+    """Return the ``break`` or ``return`` that a pipeline's success leads to, also as in ``&& { echo ok; break; }``."""
     on_success = [other for _, other in takewhile(lambda pair: pair[0] == "&&", pipeline.following)]
     commands = (each.stages[0] for each in script.pipelines if _is_within(each, on_success))
-    return any(command.words and command.words[0].text in ("break", "return") for command in commands)
+    return next((each for each in commands if each.words and each.words[0].text in ("break", "return")), None)
+
+
+def _find_left_loop(script: Script, step: Command) -> Command | None:
+    """Return the innermost loop around a plain ``break``, and the outermost around ``break 2`` or ``return``."""
+    stages = sorted(stage for pipeline in script.pipelines for stage in pipeline.stages)
+    loops = [each for each in stages if each.start < step.start < each.end and _LOOP.match(script.text, each.start)]
+    if not loops:
+        return None
+    return loops[-1] if [word.text for word in step.words] == ["break"] else loops[0]
 
 
 def _always_fails(script: Script, pipeline: Pipeline) -> bool:

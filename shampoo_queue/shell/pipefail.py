@@ -71,7 +71,8 @@ else:
 # For one that was silent, it excuses only SIGPIPE, and the 120 with which Python reports that it could not flush.
 # With a third argument, it keeps the last stage's status if the pipe is tested.
 # `test COMMAND` calls a function whose status the command tests, and thereby the pipes in that function.
-# A line of the report is `FIRST STAGE STATUS`, where FIRST identifies the pipe. Status 0 withdraws its earlier lines.
+# A line of the report is `FIRST STAGE STATUS`, where FIRST identifies the pipe. Status 0 withdraws its earlier lines,
+# but only back to the last -1, which `settle FIRST` writes when the pipe's retry loop starts.
 _FUNCTIONS = """
 _shampoo_watch() {
     set -- "$?" "$@";
@@ -98,6 +99,11 @@ _shampoo_judge() {
         esac;
     done;
     return $_shampoo_last;
+};
+_shampoo_settle() {
+    set -- "$?" "$1";
+    command echo "$2 $2 -1" >>$_shampoo_file;
+    return "$1";
 };
 _shampoo_test() {
     _shampoo_is_tested=x${_shampoo_is_tested-};
@@ -148,7 +154,10 @@ class ShellCommand:
             report.seek(0)
             for line in report:
                 pipe, stage, status = map(int, line.split())
-                if status:
+                if status < 0:
+                    if pipe in failures:  # its retries ran out
+                        return failures[pipe]
+                elif status:
                     failures.setdefault(pipe, FailedStage(self._rewritten.stage_names[stage], status))
                 else:
                     failures.pop(pipe, None)
@@ -218,6 +227,11 @@ def _rewrite(command: str, *, is_check: bool = False) -> _Rewritten:
         insertions[start] = before + insertions[start]
         insertions[end] += after
 
+    first = 0
+    for pipe in pipes:  # before the stages are enclosed, because a loop may be one
+        if loop := pipe.retry_loop:
+            enclose(loop.start, loop.end, f"{{ {{ _shampoo_settle {first} && :; }} 2>/dev/null; ", "; }")
+        first += len(pipe.pipeline.stages)
     names: list[str] = []
     for pipe in pipes:
         first = len(names)

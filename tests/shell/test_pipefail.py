@@ -126,10 +126,14 @@ ORDINARY = [
     "dump | copy || { [ $? = 3 ] ||\n  exit 1; }",
     "set +e; dump | copy > out & /no/such/pkill dump 2>/dev/null; wait",
     "! dump | grep -q half",
+    "false; for n in $?; do echo $n | copy && break; done",
     "! dump | grep -e half >/dev/null 2>log",
     "! dump | A=1 grep -e half >&2",
     "{ ! dump | grep -q half; } > log || echo found",
     "f() { dump | grep -q half; }; ! f",
+    "! dump | command grep -e half",
+    "! dump | \\grep -e half",
+    "! dump | env A=1 'grep' -e half",
     "if while :; do echo y; done | first; then echo yes; fi",
     "if for n in 1 2; do [ $n = 1 ] && echo $n; done | copy; then echo yes; fi",
 ]
@@ -163,6 +167,9 @@ RETRIES = [
     "for n in 1 2; do WRITER | copy && { echo ok; break; }; done",
     "for n in 1 2; do a=$(WRITER | copy) && break; done",
     "set +e; f() { for n in 1 2; do WRITER | copy && return 0; done; }; f",
+    "for host in a b; do for n in 1; do WRITER | copy && break 2; done; done",
+    "set +e; f() { for host in a b; do for n in 1; do WRITER | copy && return; done; done; }; f",
+    "printf '1\\n2\\n' | while read n; do WRITER | copy && break; done | copy",
 ]
 
 
@@ -209,6 +216,17 @@ def test_only_the_last_run_of_a_retried_pipe_counts(command: str) -> None:
     status, *_, failed_stage = run(FUNCTIONS + FLAKY + command.replace("WRITER", "flaky"))
     assert (status, failed_stage) == (0, None)
     assert run(FUNCTIONS + command.replace("WRITER", "dump") + "; echo done")[3]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "for file in a b; do for n in 1; do flaky | copy > $file && break; done; done",
+        "get() { for n in 1; do flaky | copy > $1 && return; true; done; }; get a; get b",
+    ],
+)
+def test_retries_for_another_file_do_not_hide_those_that_ran_out(command: str) -> None:
+    assert run(FUNCTIONS + FLAKY + command)[3]
 
 
 def test_every_run_of_another_pipe_counts() -> None:
