@@ -241,12 +241,15 @@ tests:
               summary: "failing is over its retention limits or cannot delete, so Redis may fill up"
               description: "Run `shampoo status` for the limit and the error, then `shampoo prune`."
 
-  - name: an unserved kind alerts once for all replicas, and a restart of the workers does not
+  - name: an unserved kind alerts once for all replicas, and a restart of the workers or a burst worker does not
     interval: 1m
     input_series:
       - { series: 'shampoo_unserved_jobs{profile="p", kind="email", instance="a"}', values: "7x10 stale" }
       - { series: 'shampoo_unserved_jobs{profile="p", kind="email", instance="b"}', values: "7x10 stale" }
       - { series: 'shampoo_unserved_jobs{profile="p", kind="restarted", instance="a"}', values: "_x4 3 3 3 stale" }
+      - { series: 'shampoo_oldest_queued_seconds{profile="p", kind="email", instance="a"}', values: "0+60x10" }
+      - { series: 'shampoo_unserved_jobs{profile="p", kind="burst", instance="a"}', values: "2x12" }
+      - { series: 'shampoo_oldest_queued_seconds{profile="p", kind="burst", instance="a"}', values: "9 69 5 65 8 68 4 64 9 69 3 63 7" }
     alert_rule_test:
       - { eval_time: 4m, alertname: ShampooKindUnserved }
       - eval_time: 10m
