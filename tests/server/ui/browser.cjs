@@ -63,7 +63,7 @@ function findLayoutProblems() {
     const over = box.scrollWidth - box.clientWidth;
     if (over > 0) problems.push(`${over} px beyond a ${box.className}: ${box.textContent.trim().slice(0, 40)}`);
   }
-  for (const cell of document.querySelectorAll("td")) {
+  for (const cell of document.querySelectorAll("td, [aria-labelledby=steps] dd")) {
     const narrow = cell.offsetParent && cell.textContent.trim().length > 40 && cell.clientWidth < 110;
     if (narrow) problems.push(`${cell.clientWidth} px for ${cell.textContent.trim().slice(0, 40)}`);
   }

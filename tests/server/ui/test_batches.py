@@ -122,7 +122,8 @@ def test_cancellation_shows_what_is_stopping_and_can_be_undone(ada: Browser, cli
     client.job_claim()
     path = f"/ui/batches/{batch_id}"
     assert "1 job still stopping" in check_page(ada.send(ada.find_form(path, "Cancel batch"))).text
-    assert "This job is stopping" in check_page(ada.get(f"/ui/jobs/{running}")).text
+    text = check_page(ada.get(f"/ui/jobs/{running}")).text
+    assert "This job is stopping" in text and "A retry could run beside it" not in text
     ada.send(ada.find_form(find_link(ada, path, "Undo the cancellation"), "Retry 2 jobs"))
     assert (counts(client, batch_id), client.batch(batch_id).cancelled) == (("running", 2, 0, 0), False)
 

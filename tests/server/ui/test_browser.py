@@ -14,6 +14,7 @@ from urllib.parse import urlencode
 import pytest
 
 from shampoo_queue.contract import AttemptError
+from shampoo_queue.operations.jobs.values import save_text
 from shampoo_queue.operations.queries.triage import group_failures
 from tests.conductor.helpers import Scene
 from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
@@ -145,6 +146,15 @@ def test_pages_are_accessible_and_responsive(queue: Queue, drive: Drive) -> None
     paths += list_on_call_pages(queue).values()
     paths += ["/ui/batches", *(f"/ui/batches/{batch_id}" for batch_id in add_batches(queue))]
     assert drive("audit", token=token, paths=paths) == []
+
+
+@pytest.mark.integration
+def test_long_name_of_a_step_leaves_room_for_its_result(queue: Queue, drive: Drive) -> None:
+    ada = queue.principal("ada", "p", conductor=True)
+    job_id = ada.enqueue(kind="k", project="p").job_id
+    ada.execute(save_text(ada.caller, ada.job_claim(), "charge-" * 18, json.dumps("paid " * 12), step=True))
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
+    assert drive("audit", token=token, paths=[f"/ui/jobs/{job_id}"]) == []
 
 
 @pytest.mark.parametrize(
