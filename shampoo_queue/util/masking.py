@@ -384,12 +384,12 @@ def _mask_bare_value(match: re.Match[str]) -> str:
     # A password can consist of words, and so can the value in a list of cookies.
     if "password" in header.lower() or re.match(r"[^\s=]++=[^\s=]", value):
         return header + MASK
-    starts_sentence = re.match(_COMMON_WORD, value.lower().removeprefix("key "))
+    starts_sentence = bool(re.match(_COMMON_WORD, value.lower().removeprefix("key ")))
     has_scheme = "authorization" in header.lower() and not starts_sentence  # as in "Token abc was rejected"
     if re.search(_COMPLAINT, match.string[max(match.start() - 12, 0) : match.start()]):
         is_sentence = starts_sentence or " " in value.strip()
     else:  # this is probably a real header, whose value comes first
-        is_sentence = starts_sentence or (has_scheme and re.search(_COMMON_WORD, value))
+        is_sentence = starts_sentence or (has_scheme and bool(re.search(_COMMON_WORD, value)))
     return header + (_mask_sentence(value, has_scheme=has_scheme) if is_sentence else MASK)
 
 
