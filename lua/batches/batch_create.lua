@@ -1,8 +1,9 @@
 -- Creates an open batch. The caller must be a conductor with an explicit grant for the project.
 -- A job's later run gets its earlier batch, which is reopened if that job's failure has cancelled it.
 -- Flags:     none
--- Arguments: batch ID, project, name; if a job is to fill the batch, its ID and the fence of its run (see filling.lua)
--- Reply:     effect (such as 'written'), the batch's row (see batch_views.lua)
+-- Arguments: batch ID, project, name; if a job is to fill the batch, its ID, the fence of its run, and a random
+--            secret for a batch that has none yet (see filling.lua)
+-- Reply:     effect (such as 'written'), the batch's row (see batch_views.lua); with a filler, the batch's secret
 -- Errors:    INVALID_ARGUMENT, DENIED, LIMIT_REACHED; for a retry, BATCH_NOT_FOUND;
 --            with a filler, JOB_NOT_FOUND and LEASE_EXPIRED
 -- Cost:      O(log N), and one step of batch_upkeep.lua if that is due, or of revival.lua
@@ -25,6 +26,7 @@ local Revival = require('engine.lifecycle.revival')
 local Script = require('entry.script')
 
 local BYTES_PER_CHARACTER = 4
+local SECRET_BYTES = 32
 
 local function find_problem(ctx, project, name)
   if project == '*' or name == '' or #name > Limits.batch_name * BYTES_PER_CHARACTER then
@@ -38,7 +40,10 @@ local function find_problem(ctx, project, name)
   end
 end
 
-local function check_filler(ctx, job_id, fence)
+local function check_filler(ctx, job_id, fence, secret)
+  if #(secret or '') ~= SECRET_BYTES then
+    return 'INVALID_ARGUMENT secret'
+  end
   local job = Records.read_visible(ctx, job_id)
   if not job then
     return 'JOB_NOT_FOUND'
@@ -68,8 +73,8 @@ local function create(ctx, batch_id, project, name)
 end
 
 return Script.tool(
-  Index.buffered(function(ctx, batch_id, project, name, filler, fence)
-    local problem = find_problem(ctx, project, name) or filler and check_filler(ctx, filler, fence)
+  Index.buffered(function(ctx, batch_id, project, name, filler, fence, secret)
+    local problem = find_problem(ctx, project, name) or filler and check_filler(ctx, filler, fence, secret)
     if problem then
       return nil, problem
     end
@@ -78,7 +83,7 @@ return Script.tool(
       BatchParents.set_filler(ctx, earlier, filler)
       BatchCancellation.reopen(ctx, earlier)
       Revival.step(ctx)
-      return { 'written', BatchViews.row(ctx, earlier) }
+      return { 'written', BatchViews.row(ctx, earlier), Filling.keep_secret(ctx, earlier, secret) }
     end
     if ctx.replay or Batches.get(ctx, batch_id) then
       local existing, missing = Batches.get_visible(ctx, ctx.replay or batch_id)
@@ -95,7 +100,7 @@ return Script.tool(
       BatchParents.set_filler(ctx, batch, filler)
     end
     Idempotency.store(ctx, batch_id)
-    return { 'written', BatchViews.row(ctx, batch) }
+    return { 'written', BatchViews.row(ctx, batch), filler and Filling.keep_secret(ctx, batch, secret) }
   end),
   { creates = true }
 )

@@ -34,7 +34,7 @@ class Opening:
                 self._occurrence = next(counts.setdefault(repr((project, name, self._step)), itertools.count()))
         try:
             opening = open_for_job(caller, name, project, job.job_id, fence, self._step, self._occurrence)
-            batch = yield from caller.with_setup(opening, [project])
+            batch, secret = yield from caller.with_setup(opening, [project])
         except JobNotFound:
             return (yield from create_batch(caller, name, project=project)).batch_id
         if batch.failed or batch.stopping:  # an earlier run may have failed for good, and so have cancelled them
@@ -42,7 +42,7 @@ class Opening:
             while cursor := (yield from refill_some(caller, batch.batch_id, fence, cursor)):
                 pass
         with self._lock:
-            self._fill = self._fill or Fill(batch.batch_id, fence)
+            self._fill = self._fill or Fill(batch.batch_id, fence, secret)
         return batch.batch_id
 
     def find_fill(self) -> Fill | None:

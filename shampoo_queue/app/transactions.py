@@ -236,7 +236,7 @@ def _take_keys(fill: Fill, jobs: Sequence[PendingJob]) -> list[str]:
             fill.free_key(key)
     keys = [fill.take_key(vars(job)) for job in jobs]
     for job, key in zip(jobs, keys, strict=True):
-        job.join_fill(key)
+        job.join_fill(key, fill.secret)
     return keys
 
 

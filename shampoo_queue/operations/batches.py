@@ -4,6 +4,7 @@ The scripts are in `lua/batches/`. A job joins a batch through the option `batch
 """
 
 import json
+import secrets
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -116,8 +117,10 @@ def create_batch(
 @remote("batches.fill.v1", "batch_create")
 def open_for_job(
     caller: Caller, name: str, project: str, job_id: str, fence: int, step: str, occurrence: int
-) -> Operation[BatchInfo]:
-    """Return the batch that a running job fills, which is the same in each run. Errors are those of `batch_create`.
+) -> Operation[tuple[BatchInfo, str]]:
+    """Return the batch that a running job fills, and the secret of its `Fill`. Both are the same in each run.
+
+    The errors are those of `batch_create`, and the two below.
 
     Args:
         step: The name of the `Job.step` that opens it, or an empty string.
@@ -131,9 +134,9 @@ def open_for_job(
     check_integer("occurrence", occurrence, 0, 2**53)
     identity = json.dumps([job_id, project, name, check_name("step", step, empty=True), occurrence])
     batch_id = derive_id(f"\n{identity}")  # a job's `id_seed` cannot have a newline, so no job can take this ID
-    arguments = (batch_id, project, name, encode_id(job_id), check_fence(fence))
-    _effect, row = yield from caller.run_script("batch_create", *arguments)
-    return decode_batch(row)
+    arguments = (batch_id, project, name, encode_id(job_id), check_fence(fence), secrets.token_hex(16))
+    _effect, row, secret = yield from caller.run_script("batch_create", *arguments)
+    return decode_batch(row), secret.decode()
 
 
 @remote("batches.refill.v1", "job_retry")

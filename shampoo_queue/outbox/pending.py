@@ -89,9 +89,10 @@ class PendingJob(BaseModel):
         """The IDs of the jobs and batches that it waits for."""
         return [*self.options.get("after", ()), *self.options.get("after_any", ())]
 
-    def join_fill(self, key: str) -> None:
+    def join_fill(self, key: str, secret: str) -> None:
         """Take a key from `Fill.take_key`, and an ID that is the same in each run of the filling job."""
-        self.fill = self.id_seed = drop_fence(key)
+        self.fill = drop_fence(key)
+        self.id_seed = f"{secret} {self.fill}"
 
     def encode(self) -> str:
         """Return the job as JSON in ASCII, which every character set of a database can store."""

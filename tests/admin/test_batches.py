@@ -115,7 +115,7 @@ def test_total_below_the_counted_jobs_is_raised(queue: Queue, client: Client) ->
 def test_repair_restores_what_links_a_batch_to_its_filler_duplicates_and_results(queue: Queue, client: Client) -> None:
     filler, holder = follow(client), client.enqueue(kind="other", project="p", unique_key="u").job_id
     fence = client.job_claim(kind="follow_up").fence or 0
-    batch_id = client.execute(open_for_job(client.caller, "b", "p", filler, fence, "", 0)).batch_id
+    batch_id = client.execute(open_for_job(client.caller, "b", "p", filler, fence, "", 0))[0].batch_id
     client.create_many(
         [{"kind": "other", "unique_key": "u", "batch_id": batch_id}, {"kind": "k", "batch_id": batch_id}]
     )

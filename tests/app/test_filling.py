@@ -242,7 +242,7 @@ def test_another_tenant_cannot_take_or_probe_the_key_of_a_job(queue: Queue) -> N
     owner, other = (queue.principal(name, name, conductor=True) for name in ("owner", "other"))
     owner.enqueue(kind="split", project="owner")
     claim = owner.job_claim()
-    batch = owner.execute(open_for_job(owner.caller, "b", "owner", claim.job_id, claim.fence or 0, "", 0))
+    batch, _ = owner.execute(open_for_job(owner.caller, "b", "owner", claim.job_id, claim.fence or 0, "", 0))
     job = {"kind": "k", "fill": Fill(batch.batch_id, claim.fence or 0).take_key({"kind": "k"})}
     clients = (other, owner, other, owner)
     job_ids = [client.create_many([job | {"project": client.principal}])[0].job_id for client in clients]
@@ -448,7 +448,7 @@ def test_batch_of_a_job_that_crashed_on_its_last_attempt_is_cancelled(queue: Que
     client = queue.principal("c", "p", conductor=True)
     client.enqueue(kind="split", project="p", max_attempts=1)
     claim = client.job_claim(lease_seconds=10)
-    batch = client.execute(open_for_job(client.caller, "b", "p", claim.job_id, claim.fence or 0, "", 0))
+    batch, _ = client.execute(open_for_job(client.caller, "b", "p", claim.job_id, claim.fence or 0, "", 0))
     clock.advance(11)
     for _ in range(2):
         client.job_claim()

@@ -9,6 +9,7 @@ local Records = require('engine.store.records')
 
 local call = redis.call
 local COMMITTED = '0' -- in place of a fence, for a job from an outbox
+local SECRET_FIELD = 'secret'
 local Filling = {}
 
 -- Whether `fence` is that of the job's current run. A run that has lost its lease must not add to the batch, because
@@ -53,6 +54,17 @@ function Filling.find(ctx, option)
   end
   local hash = Batches.fill_key(ctx, batch)
   return { filler = batch.filler, hash = hash, key = key, result = call('HGET', hash, key) }
+end
+
+-- Returns the secret of the filler's first run. An outbox derives its jobs' IDs from it, so that each run knows them in
+-- advance, and nobody else can take or probe them.
+function Filling.keep_secret(ctx, batch, secret)
+  local hash = Batches.fill_key(ctx, batch)
+  local earlier = call('HGET', hash, SECRET_FIELD)
+  if not earlier then
+    call('HSET', hash, SECRET_FIELD, secret)
+  end
+  return earlier or secret
 end
 
 function Filling.remember(entry, result)

@@ -21,9 +21,14 @@ current_step: ContextVar[str] = ContextVar("current_step", default="")
 
 
 class Fill:
-    """One run's filling of one batch. Threads may share it."""
+    """One run's filling of one batch. Threads may share it.
 
-    def __init__(self, batch_id: str, fence: int) -> None:
+    Attributes:
+        secret: The same in each run, and unknown to other projects. The IDs of jobs in an outbox derive from it.
+    """
+
+    def __init__(self, batch_id: str, fence: int, secret: str = "") -> None:
+        self.secret = secret
         self._prefix = f"{batch_id} {fence} "
         self._lock = threading.Lock()
         self._occurrences: Counter[str] = Counter()

@@ -122,7 +122,7 @@ class Pipelines:
         gives_up = job.plan.actions[job.starts - 1 :][:1] == ["fail"]
         opening = operations.open_for_job(self._producer.caller, plan.name, plan.project, job.id, claim.fence, "", 0)
         try:
-            batch_id = self._server.administer(self._producer.execute, opening).batch_id
+            batch_id = self._server.administer(self._producer.execute, opening)[0].batch_id
             batch = self.batches.setdefault(plan, Batch(batch_id, plan.name, filler=job))
             self.follow_cancellations()
             if batch.id != batch_id:
