@@ -182,6 +182,7 @@ class App:
         )
         self.worker.enqueue_hooks = self.connection.enqueue_hooks
         self.worker.sweeping = partial(sweeping, self.connection.transactions.list_outboxes)
+        self.worker.list_child_hooks = self.connection.list_child_hooks
         self.worker.check_kinds = self._check_decorators
         if follows_project:
             self.worker.bind_projects = partial(self.connection.bind_projects, own_project)

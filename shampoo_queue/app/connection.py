@@ -1,13 +1,13 @@
 """The connection that an app's functions and handles share."""
 
 import logging
-import sys
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Any, cast
 
-from shampoo_queue.app.isolation import TEST_NAME, find_test_url, is_under_test
+from shampoo_queue.app.isolation import TEST_NAME, find_test_url, is_django_test, join_test
 from shampoo_queue.app.transactions import Transactions
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment, job_profile, read_url
@@ -16,7 +16,6 @@ from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.transport.topology import memory_servers
 from shampoo_queue.worker import Worker
-from shampoo_queue.worker.django_connections import uses_django
 from shampoo_queue.worker.inline import InlineWorker
 
 log = logging.getLogger("shampoo_queue")
@@ -46,9 +45,13 @@ class LazyConnection:
         return self.inline is not None or self._is_isolated()
 
     def _is_isolated(self) -> bool:
-        if not (self._isolates_tests and is_under_test() and uses_django()):
+        if not (self._isolates_tests and is_django_test()):
             return False
         return not (self.url or read_url()).startswith("memory://")
+
+    def list_child_hooks(self) -> list[Callable[[], None]]:
+        """Implement `Worker.list_child_hooks`."""
+        return [partial(join_test, find_test_url())] if self._is_isolated() else []
 
     def without_retries(self, profile: str | None) -> LazyConnection:
         """Return a connection to the same queue whose calls fail at once in an outage."""
@@ -74,7 +77,7 @@ class LazyConnection:
         """Return the queue of this class and its default client."""
         url = self.url
         key = (factory, job_profile.get())
-        if "django.conf" in sys.modules and self._is_isolated():
+        if self._is_isolated():
             url = find_test_url()
             key = (factory, url)
             environment = Environment(profile=TEST_NAME, project=Environment.read(**self.settings).project)

@@ -10,18 +10,34 @@ from typing import Any
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment
+from shampoo_queue.worker.django_connections import uses_django
 
 TEST_NAME = "test"  # of the profile and the principal
 
+_parent_url = ""  # in a handler process of a test's worker: the URL of that test's queue
+
 
 def is_under_test() -> bool:
-    """Return whether Django's test runner or pytest-django is running in this process.
+    """Return whether Django's test runner or pytest-django is running in this process, or in its worker.
 
     An import of either proves nothing, and neither does `mail.outbox`, which the locmem mail backend creates too.
     """
+    if _parent_url:
+        return True
     # Both runners call `setup_test_environment`, also in their parallel processes. pytest imports the tests before it.
     state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
     return hasattr(state, "saved_data") or ("pytest_django" in sys.modules and "PYTEST_VERSION" in os.environ)
+
+
+def is_django_test() -> bool:
+    """Return whether this is a test of a Django site. pytest also loads pytest-django for other projects."""
+    return bool(_parent_url) or ("django.conf" in sys.modules and is_under_test() and uses_django())
+
+
+def join_test(url: str) -> None:
+    """In a handler process, which imports no test runner, use the queue of the test that runs its worker."""
+    global _parent_url
+    _parent_url = url
 
 
 def connect_to_test_queue(project: str | None) -> dict[str, Any]:
@@ -47,6 +63,8 @@ def _set_up_project(pid: int, project: str) -> str:
 @cache
 def _start_server(pid: int) -> tuple[str, Shampoo]:
     """Start an embedded server in a temporary folder. ``pid`` gives each process of a parallel run its own."""
+    if _parent_url:
+        return _parent_url, Shampoo(_parent_url, Environment(profile=TEST_NAME))
     folder = tempfile.mkdtemp(prefix="shampoo-test-")
     url = f"embedded://{folder}"
     queue = Shampoo(url, Environment(profile=TEST_NAME))

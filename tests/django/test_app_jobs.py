@@ -1,9 +1,13 @@
 """The jobs of an `App` inside a Django site."""
 
+import os
+import subprocess
+import sys
 import unittest
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,12 +17,26 @@ from django.db import connections, transaction
 from django.test import override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
+from scripts.generate import ROOT
 from shampoo_queue import App
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound
 from shampoo_queue.django.databases import get_model
 from tests.django.helpers import Site, commit_without_sending
 
 pytestmark = pytest.mark.usefixtures("databases")
+
+JOBS = """
+from shampoo_queue import App
+
+app = App(**{options!r})
+
+@app.job
+def child() -> None: ...
+
+@app.job(runs_in="process")
+def parent() -> None:
+    child.enqueue()
+"""
 
 
 @pytest.fixture
@@ -157,6 +175,19 @@ def test_job_of_a_test_reaches_no_real_worker(site: Site, app: App, ship: Any, r
     app.run(burst=True)
     assert [handle.result(0) for handle in handles] == [1, 2, 3]
     assert list_job_ids(site) == {before.job_id}
+
+
+@pytest.mark.integration
+def test_handler_process_of_a_test_reaches_no_real_worker(site: Site, tmp_path: Path) -> None:
+    (tmp_path / "jobs.py").write_text(JOBS.format(options=site.connection))
+    script = (
+        "from django.conf import settings; settings.configure();"
+        "from django.test.utils import setup_test_environment; setup_test_environment();"
+        "import jobs; jobs.parent.enqueue(); print(jobs.app.run(burst=True).completed)"
+    )
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    completed = subprocess.check_output([sys.executable, "-c", script], cwd=tmp_path, env=environment, text=True)
+    assert (completed, list_job_ids(site)) == ("2\n", set())
 
 
 @pytest.mark.usefixtures("_under_test")
