@@ -15,6 +15,7 @@ from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.app.handles import JobHandle
 from shampoo_queue.app.json_format import Codec, UnknownArgument
+from shampoo_queue.app.own_batch import list_unsent, send_added, watch_batch
 from shampoo_queue.app.pending_handles import PendingHandle
 from shampoo_queue.app.transactions import Following
 from shampoo_queue.contract import JobCreateResult, JobOptions
@@ -74,6 +75,7 @@ class JobFunction[**P, T, R]:
         self._codec = Codec(function)
         self._options: dict[str, Any] = {}
         self._following = Following()
+        self._pending_parents: list[PendingHandle[Any]] = []  # those in `after` and `after_any`
         self.kind = function.__name__ if kind is None else kind
         self.handler = _build_handler(function, self._codec, connection, policy)
 
@@ -116,6 +118,8 @@ class JobFunction[**P, T, R]:
             job._following = self._following.take_options(merged)  # noqa: SLF001
         job._options = merged  # noqa: SLF001
         encode_job_options({name: merged[name] for name in merged.keys() - {"project", "lane_id"}})
+        if "after" in options or "after_any" in options:
+            job._pending_parents = _list_pending_parents(merged)  # noqa: SLF001
         return job
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
@@ -132,12 +136,16 @@ class JobFunction[**P, T, R]:
         """
         if transaction := self._connection.transactions.find(self._following):
             return self._add(transaction, [self.build_job(args, kwargs)])[0]
+        for parent in self._pending_parents:
+            parent.flush()
         return self.handle(self._connection.client.enqueue(**self.build_job(args, kwargs)).job_id)
 
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Like `enqueue`, for asyncio."""
         if transaction := await self._connection.transactions.afind(self._following):
             return (await self._aadd(transaction, [self.build_job(args, kwargs)]))[0]
+        for parent in self._pending_parents:
+            await parent.aflush()
         return self.handle((await self._connection.async_client.enqueue(**self.build_job(args, kwargs))).job_id)
 
     def enqueue_many(self, calls: Calls) -> list[JobHandle[R]]:
@@ -150,6 +158,8 @@ class JobFunction[**P, T, R]:
         jobs = self._build_calls(calls)
         if jobs and (transaction := self._connection.transactions.find(self._following)):
             return self._add(transaction, jobs)
+        for parent in self._pending_parents:
+            parent.flush()
         with self._handles_in_errors():
             return self._to_handles(self._connection.client.create_many(jobs))
 
@@ -158,6 +168,8 @@ class JobFunction[**P, T, R]:
         jobs = self._build_calls(calls)
         if jobs and (transaction := await self._connection.transactions.afind(self._following)):
             return await self._aadd(transaction, jobs)
+        for parent in self._pending_parents:
+            await parent.aflush()
         with self._handles_in_errors():
             return self._to_handles(await self._connection.async_client.create_many(jobs))
 
@@ -216,6 +228,12 @@ class JobFunction[**P, T, R]:
         __getattr__ = explain_missing(_FUNCTION_HINTS)
 
 
+def _list_pending_parents(options: Mapping[str, Any]) -> list[PendingHandle[Any]]:
+    """Return the parents that may still be in the outbox, where a job that is sent at once would not find them."""
+    lists = [options[name] for name in ("after", "after_any") if options.get(name) is not None]
+    return [parent for parents in lists for parent in parents if isinstance(parent, PendingHandle)]
+
+
 def warn_of_bad_annotations(jobs: Mapping[str, JobFunction[..., Any, Any]], kinds: Sequence[str]) -> None:
     """Warn of each job function whose annotations are unusable. An empty ``kinds`` means all kinds.
 
@@ -246,14 +264,24 @@ def _build_handler(
             arguments = codec.decode_arguments(job.payload)
         except UnknownArgument as error:
             raise decide(job, error) from None
-        return codec.encode_result(function(**arguments), in_batch=bool(job.batch_id))
+        added = watch_batch(job.batch_id) if job.batch_id else None
+        try:
+            return codec.encode_result(function(**arguments), in_batch=bool(job.batch_id))
+        finally:
+            if added:
+                send_added(job, list_unsent(added))
 
     async def run_async(job: Job) -> Any:
         try:
             arguments = codec.decode_arguments(job.payload)
         except UnknownArgument as error:
             raise await asyncio.to_thread(decide, job, error) from None
-        return codec.encode_result(await function(**arguments), in_batch=bool(job.batch_id))
+        added = watch_batch(job.batch_id) if job.batch_id else None
+        try:
+            return codec.encode_result(await function(**arguments), in_batch=bool(job.batch_id))
+        finally:
+            if added and (unsent := list_unsent(added)):
+                await asyncio.to_thread(send_added, job, unsent)
 
     handler = run_async if inspect.iscoroutinefunction(function) else run
     # A child process imports the handler by this name.

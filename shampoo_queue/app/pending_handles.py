@@ -55,29 +55,37 @@ class PendingHandle[R](JobHandle[R]):
             return await super().aresult(_find_rest(timeout, deadline))
 
     def info(self) -> JobInfo:
-        self._flush(now() + SENDER_SECONDS, JobNotFound)
+        self.flush()
         with self._explaining():
             return super().info()
 
     async def ainfo(self) -> JobInfo:
-        await self._aflush(now() + SENDER_SECONDS, JobNotFound)
+        await self.aflush()
         with self._explaining():
             return await super().ainfo()
 
     def cancel(self, reason: str = "cancelled") -> bool:
-        self._flush(now() + SENDER_SECONDS, JobNotFound)
+        self.flush()
         with self._explaining():
             return super().cancel(reason)
 
     def send(self, name: str, value: Any = None) -> None:
-        self._flush(now() + SENDER_SECONDS, JobNotFound)
+        self.flush()
         with self._explaining():
             super().send(name, value)
 
     async def asend(self, name: str, value: Any = None) -> None:
-        await self._aflush(now() + SENDER_SECONDS, JobNotFound)
+        await self.aflush()
         with self._explaining():
             await super().asend(name, value)
+
+    def flush(self) -> None:
+        """Send the job if it is still in the outbox. Raises `JobNotFound` if it stays there."""
+        self._flush(now() + SENDER_SECONDS, JobNotFound)
+
+    async def aflush(self) -> None:
+        """Like `flush`, for asyncio."""
+        await self._aflush(now() + SENDER_SECONDS, JobNotFound)
 
     def _flush(self, deadline: float, error_type: type[Exception]) -> None:
         while self._may_have_row() and self._stays_in_outbox(deadline, error_type):

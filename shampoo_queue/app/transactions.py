@@ -16,6 +16,7 @@ from weakref import WeakKeyDictionary, ref
 
 from cachetools import LRUCache
 
+from shampoo_queue.app.own_batch import note_shipment
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment, job_profile
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
@@ -42,6 +43,8 @@ class Following(NamedTuple):
 
     def take_options(self, options: dict[str, Any]) -> Following:
         """Return a copy with those of ``options`` that are its fields, and remove them there."""
+        if options.get("session") is not None:
+            options.setdefault("on_commit", None)  # a session overrides an earlier False, such as the decorator's
         following = self._replace(**{name: options.pop(name) for name in self._fields if name in options})
         if not isinstance(following.on_commit, bool | None):
             raise InvalidArgument("on_commit must be True or False")
@@ -68,6 +71,12 @@ class _Filled(NamedTuple):
 
     shipment: Shipment
     session: ref[Any] | None
+
+    def find_following(self) -> Following | None:
+        """Return the options that join the shipment's transaction, unless that has ended."""
+        if self.shipment.is_committed or self.shipment.is_open() is False:
+            return None
+        return Following(self.session and self.session())
 
 
 class Transactions:
@@ -137,9 +146,13 @@ class Transactions:
             _list_keys_in_use(fill).append((shipment, keys))
         batch_ids = {job.batch_id for job in shipment.jobs if job.batch_id}
         yield shipment
+        note_shipment(shipment, batch_ids)
         for batch_id in batch_ids:
             with self._filled_lock:
                 filled = self._filled.get(batch_id)
+                if not filled:  # forget the batches that need nothing more, because a shipment can be large
+                    for other in [other for other, each in self._filled.items() if each.shipment.is_sent]:
+                        del self._filled[other]
                 if not (filled and filled.shipment.is_open()):
                     self._filled[batch_id] = _Filled(
                         shipment, None if following.session is None else ref(following.session)
@@ -153,25 +166,36 @@ class Transactions:
 
     def defer_close(self, batch_id: str) -> bool:
         """If a batch has jobs that are not sent yet, have it closed after them, and return True."""
-        if not (filled := self._find_filled(batch_id)):
-            return False
-        following = Following(filled.session and filled.session())
-        close = PendingJob.prepare_close(batch_id)
-        if filled.shipment.is_open() is not False and (transaction := self.find(following)):
-            transaction.add(self._ship(following, [close]))
+        filled = self._find_filled(batch_id)
+        following = filled and filled.find_following()
+        if following and (transaction := self.find(following)):
+            transaction.add(self._ship(following, [PendingJob.prepare_close(batch_id)]))
             return True
-        return _close_after_rows(filled.shipment, close)
+        return self._close_after_rows(batch_id)
 
     async def adefer_close(self, batch_id: str) -> bool:
         """Like `defer_close`, for asyncio."""
-        if not (filled := self._find_filled(batch_id)):
-            return False
-        following = Following(filled.session and filled.session())
-        close = PendingJob.prepare_close(batch_id)
-        if filled.shipment.is_open() is not False and (transaction := await self.afind(following)):
-            await transaction.aadd(self._ship(following, [close]))
+        filled = self._find_filled(batch_id)
+        following = filled and filled.find_following()
+        if following and (transaction := await self.afind(following)):
+            await transaction.aadd(self._ship(following, [PendingJob.prepare_close(batch_id)]))
             return True
-        return await asyncio.to_thread(_close_after_rows, filled.shipment, close)
+        return bool(filled or self.list_outboxes()) and await asyncio.to_thread(self._close_after_rows, batch_id)
+
+    def _close_after_rows(self, batch_id: str) -> bool:
+        """Look for rows even if this process wrote none, because an earlier run of the batch's filler may have."""
+        filled = self._find_filled(batch_id)
+        if filled and filled.shipment.is_open():
+            raise InvalidArgument("the batch has jobs in another open transaction: close it after that commits")
+        used = filled.shipment.outbox if filled and filled.shipment.is_saved else None
+        is_deferred = any(
+            outbox.close_after_rows(PendingJob.prepare_close(batch_id), expects_rows=outbox is used)
+            for outbox in self.list_outboxes()
+        )
+        if filled:
+            with self._filled_lock:
+                self._filled.pop(batch_id, None)
+        return is_deferred
 
     def refuse_waiting(self, batch_id: str) -> None:
         """Raise `InvalidArgument` if a batch has jobs in an open transaction."""
@@ -238,12 +262,6 @@ def _take_keys(fill: Fill, jobs: Sequence[PendingJob]) -> list[str]:
     for job, key in zip(jobs, keys, strict=True):
         job.join_fill(key, fill.secret)
     return keys
-
-
-def _close_after_rows(shipment: Shipment, close: PendingJob) -> bool:
-    if shipment.is_open():
-        raise InvalidArgument("the batch has jobs in another thread's open transaction: close it after that commits")
-    return bool(shipment.outbox and shipment.is_saved and shipment.outbox.close_after_rows(close))
 
 
 def _has_django() -> bool:

@@ -149,8 +149,11 @@ class _Waiting:
                 shipment.create_unsaved(SqlStore.log)
             return
         engine, find_connection = self._engines[outbox]
-        if (connection := find_connection()) and connection.in_transaction():
-            outbox.sweeper.wake()  # the session has only joined a transaction, which may still roll back
+        if (connection := find_connection()) and (outer := connection.get_transaction()):
+            # The session has only joined this transaction, which may still roll back.
+            for shipment in shipments:
+                shipment.is_open = partial(_is_active, ref(outer))
+            outbox.sweeper.wake()
             return
         assert isinstance(outbox.store, SqlStore)
         job_ids = [job_id for shipment in shipments for job_id in shipment.job_ids]
@@ -162,6 +165,11 @@ class _Waiting:
             return
         for shipment in shipments:
             shipment.is_sent = is_sent
+
+
+def _is_active(find_transaction: ref[sa.RootTransaction]) -> bool:
+    transaction = find_transaction()
+    return transaction is not None and transaction.is_active
 
 
 def _choose_offload(bind: sa.Engine | sa.Connection) -> Offload:

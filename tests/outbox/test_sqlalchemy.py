@@ -1,6 +1,7 @@
 """Jobs that follow a session's transaction, on SQLite, PostgreSQL and MariaDB."""
 
 import asyncio
+import gc
 import json
 import signal
 import subprocess
@@ -20,7 +21,10 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 from scripts.generate import ROOT
 from shampoo_queue import App, current_job
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound
+from shampoo_queue.operations.jobs.filling import Fill, drop_fence
+from shampoo_queue.operations.outbox import SeededJob, create_seeded
 from shampoo_queue.outbox.outbox import Outbox
+from shampoo_queue.outbox.shipment import Shipment
 from shampoo_queue.outbox.sweeper import Sweeper
 from shampoo_queue.sqlalchemy import metadata
 from shampoo_queue.sqlalchemy.tables import OUTBOX, QUEUES
@@ -348,6 +352,90 @@ def test_job_that_fills_a_batch_in_transactions_is_safe_to_repeat(
     assert runs[0] == runs[1] and runs[0][2].info().project == "acme"
 
 
+def test_app_keeps_no_jobs_of_earlier_batches_in_memory(shop: Shop, database: sa.Engine) -> None:
+    def count_shipments() -> int:
+        gc.collect()
+        return sum(type(each) is Shipment for each in gc.get_objects())
+
+    before = count_shipments()
+    for _ in range(3):
+        with Session(database) as session, session.begin(), shop.app.batch("b") as batch:
+            shop.ship.options(session=session, batch=batch).enqueue(1)
+    assert count_shipments() <= before + 1
+
+
+def test_batch_waits_for_the_rows_that_a_crashed_process_left(
+    open_shop: Callable[..., Shop], shop: Shop, database: sa.Engine
+) -> None:
+    batch = shop.app.batch("b")
+    with commit_without_sending(database) as session:
+        shop.ship.options(session=session, batch=batch).enqueue(1)
+    with patch.object(Sweeper, "wake"):
+        assert open_shop().app.batch_handle(batch.batch_id).close().status == "open"
+    sweep(shop)
+    assert (batch.info().status, batch.info().total, read_rows(database)) == ("running", 1, [])
+
+
+def test_batch_that_was_filled_in_no_transaction_closes_without_the_database(
+    open_shop: Callable[..., Shop], tmp_path: Path
+) -> None:
+    shop = open_shop(sa.create_engine(f"sqlite:///{tmp_path}/missing/shop"))
+    assert shop.app.batch("b").close().status == "completed"
+
+
+@pytest.mark.parametrize("kind", ["crawl", "acrawl"])
+def test_job_ends_only_after_what_it_added_to_its_own_batch_was_sent(
+    shop: Shop, database: sa.Engine, kind: str
+) -> None:
+    @shop.app.job
+    def crawl() -> None:
+        with commit_without_sending(database) as session:
+            shop.ship.options(session=session, batch=current_job().batch_id).enqueue(1)
+
+    @shop.app.job
+    async def acrawl() -> None:
+        crawl()
+
+    with patch.object(Sweeper, "wake"):
+        with shop.app.batch("b") as batch:
+            shop.app.jobs[kind].options(batch=batch).enqueue()
+        shop.app.run(burst=True)
+    assert (batch.info().status, batch.info().total, read_rows(database)) == ("completed", 2, [])
+
+
+def test_knowing_a_batch_does_not_give_the_seeds_of_its_jobs(shop: Shop, database: sa.Engine, queue: Queue) -> None:
+    stranger = queue.principal("stranger", "other", conductor=True)
+
+    @shop.app.job
+    def load() -> None:
+        with shop.app.batch("b") as batch:
+            job = shop.ship.build_job((1,), {})
+            guess = drop_fence(Fill(batch.batch_id, 0).take_key(job))
+            stranger.execute(create_seeded(stranger.caller, [SeededJob({"kind": "k", "project": "other"}, guess, "")]))
+            with Session(database) as session, session.begin():
+                shop.ship.options(session=session, batch=batch).enqueue(1)
+
+    load.enqueue()
+    assert shop.app.run(burst=True).completed == 2
+
+
+def test_job_outside_a_transaction_can_follow_one_that_is_still_a_row(shop: Shop, database: sa.Engine) -> None:
+    with patch.object(Sweeper, "wake"):
+        with commit_without_sending(database) as session:
+            first, second = shop.ship.options(session=session).enqueue_many([(1,), (2,)])
+            with pytest.raises(InvalidArgument, match="when its transaction commits"):
+                shop.ship.options(after=[first]).enqueue(3)
+        child = shop.ship.options(after=[first]).enqueue(3)
+        other = asyncio.run(shop.ship.options(after_any=[second]).aenqueue(4))
+    assert (child.info().blocked_by, other.info().blocked_by) == ([first.job_id], [second.job_id])
+
+
+def test_session_overrides_an_earlier_on_commit(shop: Shop, database: sa.Engine) -> None:
+    with Session(database) as session:
+        shop.ship.options(on_commit=False).options(session=session).enqueue(1)
+    assert shop.list_job_ids() == set()
+
+
 def test_rejected_row_stays_is_listed_and_blocks_no_other(
     shop: Shop, database: sa.Engine, queue: Queue, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -456,6 +544,20 @@ def test_session_that_joins_a_transaction_waits_for_that(shop: Shop, database: s
                 outer.rollback()
     shop.app.run(burst=True)
     assert shop.list_job_ids() == {handle.job_id}
+
+
+def test_batch_cannot_close_inside_the_transaction_that_a_session_joined(shop: Shop, database: sa.Engine) -> None:
+    batch = shop.app.batch("b")
+    with database.connect() as connection, connection.begin():
+        with Session(connection) as session, session.begin():
+            handle = shop.ship.options(session=session, batch=batch).enqueue(1)
+        for use in (batch.close, handle.result):
+            with pytest.raises(InvalidArgument, match="commits"):
+                use()
+    batch.close()
+    shop.app.close()
+    shop.app.run(burst=True)
+    assert (batch.info().status, handle.result(0)) == ("completed", 1)
 
 
 def test_scoped_session_with_binds_and_a_pool_of_one(open_shop: Callable[..., Shop], url: sa.URL) -> None:
