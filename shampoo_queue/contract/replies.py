@@ -28,6 +28,7 @@ RESULT_TYPES: dict[str, type[ToolReply]] = {
     "job": results.JobInfo,
     "lane": results.LaneInfo,
     "log": results.JobLogResult,
+    "message": results.JobSendResult,
     "release": results.JobReleaseResult,
     "renewal": results.JobRenewResult,
 }
