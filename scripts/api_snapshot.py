@@ -135,7 +135,8 @@ class _Snapshot:
             yield from self._describe_function(name, member)
 
     def _describe_function(self, name: str, function: Callable[..., Any]) -> Iterator[str]:
-        keyword = "async def" if inspect.iscoroutinefunction(function) else "def"
+        is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+        keyword = "async def" if is_async else "def"
         for variant in get_overloads(function) or [function]:
             signature = _read_signature(variant)
             parameters = [

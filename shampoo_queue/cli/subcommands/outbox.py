@@ -9,7 +9,7 @@ import click
 from shampoo_queue.app import App
 from shampoo_queue.app.loading import load_worker
 from shampoo_queue.cli import files, streams, values
-from shampoo_queue.cli.invocation import Command, current
+from shampoo_queue.cli.invocation import Command
 from shampoo_queue.cli.output import emit
 from shampoo_queue.cli.shared_options import export_connection
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound, ShampooError
@@ -47,7 +47,7 @@ def outbox(target: str, discard: str | None, adopt: bool) -> None:
         for each in outboxes:
             emit(_run(each, each.adopt), committed=True)
     elif not sum(_run(each, _print_rows) for each in outboxes):
-        current().note_nothing_found()
+        streams.log("note: no job waits in the outbox")
 
 
 def _run[T](outbox: Outbox, work: Callable[[Sequence[table.Table]], T]) -> T:
