@@ -3,6 +3,7 @@
 import json
 import math
 from collections.abc import Collection, Mapping
+from enum import Enum
 from typing import Any
 
 from pydantic import SecretBytes
@@ -45,11 +46,11 @@ def describe_change(value: object) -> str | None:
 
 def _find_changed(value: object) -> str | None:
     """Name the type of the first value or key that is not plain JSON."""
-    if value is None or isinstance(value, str | int | float):
+    if isinstance(value, str | int | float | None) and not isinstance(value, Enum):
         return None
     if isinstance(value, Mapping):
         for key in value:
-            if not isinstance(key, str):
+            if not isinstance(key, str) or isinstance(key, Enum):
                 return f"a key of type {type(key).__name__}"
         value = list(value.values())
     if isinstance(value, list | tuple):

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from http import HTTPMethod, HTTPStatus
 from math import inf
 from types import ModuleType
 from typing import Annotated, Any
@@ -122,6 +123,8 @@ def test_bad_result_is_not_retried(app: App) -> None:
         ({7: Decimal("1.50")}, {"7": "1.50"}, "-> dict[int, Decimal]"),
         ({"a": [None, Decimal(1)]}, {"a": [None, "1"]}, "-> dict[str, list[Decimal | None]]"),
         (datetime(2026, 1, 2), "2026-01-02T00:00:00", "-> datetime"),
+        ([HTTPStatus.OK], [200], "-> list[HTTPStatus]"),
+        ({HTTPMethod.GET: 1}, {"GET": 1}, "-> dict[HTTPMethod, int]"),
         ({"name": "a", "total": Decimal(1)}, {"name": "a", "total": "1"}, "a TypedDict"),
     ],
 )
