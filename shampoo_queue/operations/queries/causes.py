@@ -13,8 +13,8 @@ from shampoo_queue.contract.results import JobInfo
 
 CAUSE_PATTERN = "[0-9a-f]{12}"
 
-_CODES = re.compile(
-    r"""
+# The patterns are strings, which `re` compiles on first use. Most commands need none of them.
+_CODES = r"""(?x)
     \b (?:
         (?i: http/[\d.]+ | http[a-z]* | error | \w*(?:status|response|api)error | returned | responded | response
             | with | got ) \W{0,3} [45]\d\d                      # an HTTP status
@@ -24,13 +24,10 @@ _CODES = re.compile(
         | [A-Z]\w*(?:Error|Exception)                            # S3Error is not an ID
         | (?<![-:/]) (?: S3 | EC2 | [A-Z]{1,2}[a-z]{2,}\d ) (?!-)                   # nor is a product, such as Auth0
     ) \b
-    """,
-    re.VERBOSE,
-)
+    """
 # Only the group that matches is kept. A name alone is a host only after a word that says so, because `user:4711` and
 # `report2.csv` look just like `db:5432` and `db2.lan`.
-_HOSTS = re.compile(
-    r"""
+_HOSTS = r"""(?ix)
     (?<![\w.-]) [\d.]{7,15} :\d+ ->                              # a connection's own end, whose port is random
     | :// (?: [^\s/@]{0,256} @ )? ( [\w.:\[\]-]* [\w\]] )        # in a URL
     | (?<![\w.-]) ( \d{1,3} (?:\.\d{1,3}){3} ) (?: (?: : | ['"],\ ) (\d{1,5}) )? \b          # IPv4, also in a tuple
@@ -42,11 +39,8 @@ _HOSTS = re.compile(
     | \b port [\s:='"]{1,3} (\d{1,5}) \b
     | (?<![\w.-]) ( (?: localhost | [a-z][a-z_-]*+[\d.][\w.-]*+ ) :\d{2,5} ) (?![\w:])       # db1:5432
     | (?<![\w.@-]) ( [\w.-]{1,253} \.(?:com|net|org|io|dev|cloud|internal|local|svc) ) (?![\w@-])
-    """,
-    re.VERBOSE | re.IGNORECASE,
-)
-_VARIABLE_TEXT = re.compile(
-    r"""
+    """
+_VARIABLE_TEXT = r"""(?x)
     # The opening quote of a whole message, such as that of a repr or a JSON body. Its text is no value, so it stays.
     (?: (?<=Error)\( | (?<=Exception)\( | \(\d+,\  | ['"] (?:error|message|msg|detail|reason|code|type) ['"] :\ ? ) ['"]
     | (?<!\w) b? (?P<quote>['"`]) .{0,500}? (?P=quote) (?!\w)    # a quoted value
@@ -55,9 +49,7 @@ _VARIABLE_TEXT = re.compile(
     | (?<![\w.+-]) [\w.+-]+ @ [\w.-]* \w                         # an email address
     | (?<![\w-]) [\w-]* \d [\w-]* (?: [.,:+] \d [\w-]* )*        # a number, a time, or a word with a digit
     | \b (?: [a-f]{6,} | [a-z]+_[a-z]*[A-Z][A-Za-z]* ) \b        # a random ID that happens to have no digit
-    """,
-    re.VERBOSE,
-)
+    """
 
 
 def identify_cause(job: JobInfo) -> str:
@@ -81,5 +73,5 @@ def _digest(job: JobInfo, pattern: str) -> str:
 
 def generalize(error: str) -> str:
     """Return text that is equal for errors with the same cause."""
-    hosts = [part for groups in _HOSTS.findall(error) for part in groups if part]
-    return "\n".join([_VARIABLE_TEXT.sub("#", error), *_CODES.findall(error), *hosts])
+    hosts = [part for groups in re.findall(_HOSTS, error) for part in groups if part]
+    return "\n".join([re.sub(_VARIABLE_TEXT, "#", error), *re.findall(_CODES, error), *hosts])
