@@ -3,8 +3,7 @@
 import math
 import threading
 from collections import Counter
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import redis
 import redis.asyncio
@@ -29,8 +28,7 @@ FAILURE_SECONDS = 2.0  # how long a node counts as not working after it has fail
 _GLOBAL_SLOT = key_slot(keys.prefix(keys.GLOBAL_PROFILE).encode())
 
 
-@dataclass(frozen=True)
-class _Report:
+class _Report(NamedTuple):
     """One node's view of where the primary is."""
 
     node: Address

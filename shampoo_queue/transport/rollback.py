@@ -10,8 +10,8 @@ import threading
 import time
 import weakref
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, NamedTuple
 
 from shampoo_queue.contract.errors import ACL_ADVICE
 from shampoo_queue.storage import keys
@@ -51,8 +51,7 @@ class Rollback:
     noticed_at: float
 
 
-@dataclass(frozen=True, slots=True)
-class Position:
+class Position(NamedTuple):
     """The number and fields of the newest event seen. ``generation`` counts earlier rollbacks."""
 
     sequence: int = 0
@@ -112,7 +111,7 @@ class RollbackDetector:
                 if current.sequence >= self.position.sequence:
                     self.position = current
                 return
-            self.position = replace(current, generation=known.generation + 1)
+            self.position = current._replace(generation=known.generation + 1)
         lost = known.sequence - current.sequence if current.sequence < known.sequence else None
         loss = Rollback(self._profile, known.sequence, current.sequence, lost, known.epoch, current.epoch, time.time())
         self.rollbacks.append(loss)
@@ -123,7 +122,7 @@ class RollbackDetector:
         sequence, fields = _decode_entry(reply)
         with _lock:
             if self.position.generation == known.generation and sequence > self.position.sequence:
-                self.position = replace(self.position, sequence=sequence, entry_fields=fields)
+                self.position = self.position._replace(sequence=sequence, entry_fields=fields)
 
     def _forget(self, connection: Any) -> None:
         self._checked.discard(connection)

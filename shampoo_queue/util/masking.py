@@ -31,9 +31,7 @@ _BEFORE_QUERY = re.compile(r'[^\s"?#]*')
 _REST_OF_URL = re.compile(r'[^\s"]*')
 _REST_OF_STRING = re.compile(r'[^"\n]*')
 _PORT = r"[0-9]{1,5} | port | %[sd] | <\w*port> | \$ \w*port | \$? \{ [\w.]* (?:port|(?<=\{)) \}"  # or its placeholder
-_USER_AND_COLON = re.compile(
-    rf"[^:\[]*+ : (?! (?:{_PORT}) (?: [,:;.)\]}}>'`\\\x1b] | $ ) | $ )", re.IGNORECASE | re.VERBOSE
-)
+_USER_AND_COLON = rf"(?ix) [^:\[]*+ : (?! (?:{_PORT}) (?: [,:;.)\]}}>'`\\\x1b] | $ ) | $ )"
 # After a name without a dot, an unusual short port is more likely the start of a password, as in `s3://ANN:7/x@bucket`.
 _HOST_AND_PORT = rf"""(?ix)
     \[ [^\]]*+ \] (?: : (?:{_PORT}) )? | (?! [^:.]++ : (?! 80$ | 443$ ) [0-9]{{1,3}} $ ) [^:]++ : (?:{_PORT})
@@ -131,16 +129,15 @@ _COMPLAINT = r"(?i)\b(?:invalid|bad|wrong|incorrect|missing|unknown|expired|fail
 _FIRST_WORD = r"\(?(?:[A-Z]{2,4}|[A-Za-z][a-z']{0,9})[,.:;]?"
 _LIKE_CREDENTIAL = r"(?!\W*\w+://)(?:.*=|\S{16}|(?=.*[0-9])(?=.*[A-Za-z])\S{7}|.*[0-9]{6})"
 # Other programs have a `-u` too, so it is searched for only from `curl` to the end of that command.
-_CURL_COMMAND = re.compile(r"\bcurl\b (?: \\\n | (?! [|&;] [ ]++ [\w./-]++ [ ] ) . )*+", re.VERBOSE)
+_CURL_COMMAND = r"(?x) \bcurl\b (?: \\\n | (?! [|&;] [ ]++ [\w./-]++ [ ] ) . )*+"
 _CURL_USER = rf"""(?x)
     (?P<option> (?<![^\s"']) (?: (?: -[a-zA-Z]*[uU] | --(?:proxy-)?user ) (?: [ ]++ | = | {_QUOTE} , [ ]*+ ) | -u ) )
     (?= (?:{_QUOTE})? [^\s:"']*+ : (?! {_CODE} ) ) {_ARGUMENT}
     """
 # The address of a MySQL database in Go, as in user:password@tcp(host:3306)/shop.
-_GO_DSN = re.compile(
-    r"""(?P<user> (?<![^\s"]) [^\s":]*+ : ) (?! \\*+/\\*+/ | %[sv]@ ) [^\s"]+ (?= @ (?:tcp[46]?|unix) (?:\(|\Z) )""",
-    re.VERBOSE,
-)
+_GO_DSN = r"""(?x)
+    (?P<user> (?<![^\s"]) [^\s":]*+ : ) (?! \\*+/\\*+/ | %[sv]@ ) [^\s"]+ (?= @ (?:tcp[46]?|unix) (?:\(|\Z) )
+    """
 
 
 def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[[str], bool] | None = None) -> str:
@@ -337,9 +334,9 @@ def _mask(text: str, parameters: str, *, truncated: bool, is_public: Callable[[s
     if "--" in text:
         text = re.sub(_SECRET_OPTION, _mask_argument, text)
     if "curl" in text:
-        text = _CURL_COMMAND.sub(lambda command: re.sub(_CURL_USER, _mask_argument, command[0]), text)
+        text = re.sub(_CURL_COMMAND, lambda command: re.sub(_CURL_USER, _mask_argument, command[0]), text)
     if "@tcp" in text or "@unix" in text:
-        text = _GO_DSN.sub(rf"\g<user>{MASK}", text)
+        text = re.sub(_GO_DSN, rf"\g<user>{MASK}", text)
     return text
 
 
@@ -355,7 +352,7 @@ def _mask_userinfo(text: str, *, before: str, truncated: bool) -> str:
     authority = _prefix(_AUTHORITY, text)
     if truncated and authority and authority == text:
         return MASK
-    has_password = _USER_AND_COLON.match(authority)
+    has_password = re.match(_USER_AND_COLON, authority)
     # Look for the @ in longer and longer prefixes of the text. People forget to percent-encode passwords, so the @ may
     # come after a slash, a question mark or a space.
     candidates = [authority]

@@ -6,7 +6,6 @@ import socket
 import ssl
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -120,7 +119,7 @@ def test_reply_beyond_the_limit_is_refused(peer: Peer, monkeypatch: pytest.Monke
         async with AsyncShampoo.connect(f"http://{peer.address}", token="t", retry_seconds=0) as queue:
             return await queue.client().job_claim()
 
-    monkeypatch.setitem(LIMITS, "reply", replace(LIMITS["reply"], value=1_000))
+    monkeypatch.setitem(LIMITS, "reply", LIMITS["reply"]._replace(value=1_000))
     call = peer.threads.submit(asyncio.run, claim()) if asynchronous else peer.claim("http")
     respond_and_close(peer.accept(), OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(b" " * 1_001))
     with pytest.raises(Unavailable, match="the server's reply: it is larger than the limit of 1,000 bytes"):

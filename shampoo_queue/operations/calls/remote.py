@@ -10,9 +10,9 @@ import inspect
 import json
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, fields
+from dataclasses import fields
 from functools import wraps
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, RequestRejected, Unavailable
@@ -36,8 +36,7 @@ _CLOSE_REQUEST = "request.close.v1"
 _CREATING = ("job.create.v1", "batch.create.v1", "batches.load.v1", "job_create", "job_enqueue")
 
 
-@dataclass(frozen=True)
-class RemoteOperation:
+class RemoteOperation(NamedTuple):
     """An operation under its wire name, and the tool that authorizes it."""
 
     name: str
