@@ -4,7 +4,7 @@ import itertools
 import threading
 
 from shampoo_queue.contract.errors import JobNotFound
-from shampoo_queue.operations.batches import create_batch, open_for_job, refill_some
+from shampoo_queue.operations.batches import create_batch, open_for_job
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.filling import Fill, current_step
 from shampoo_queue.storage.steps import Operation
@@ -37,10 +37,6 @@ class Opening:
             batch, secret = yield from caller.with_setup(opening, [project])
         except JobNotFound:
             return (yield from create_batch(caller, name, project=project)).batch_id
-        if batch.failed or batch.stopping:  # an earlier run may have failed for good, and so have cancelled them
-            cursor = 0
-            while cursor := (yield from refill_some(caller, batch.batch_id, fence, cursor)):
-                pass
         with self._lock:
             self._fill = self._fill or Fill(batch.batch_id, fence, secret)
         return batch.batch_id

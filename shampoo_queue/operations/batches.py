@@ -12,7 +12,7 @@ from typing import cast
 
 from shampoo_queue.contract import BatchInfo, BatchListResult, safe_name
 from shampoo_queue.contract import limit as get_limit
-from shampoo_queue.contract.errors import JobNotFound, parse_script_error
+from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.contract.states import BATCH_STATUSES, BatchStatus
 from shampoo_queue.contract.text import encode_id
@@ -22,7 +22,6 @@ from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.jobs import waiting
 from shampoo_queue.operations.jobs.creation import derive_id
-from shampoo_queue.operations.jobs.retries import revive_rest
 from shampoo_queue.operations.queries import paging
 from shampoo_queue.operations.queries.paging import ListingStep, clamp, encode_cursor, fill_page
 from shampoo_queue.operations.queries.scope import Scope, check_choice, check_filters, run_query
@@ -137,22 +136,6 @@ def open_for_job(
     arguments = (batch_id, project, name, encode_id(job_id), check_fence(fence), secrets.token_hex(16))
     _effect, row, secret = yield from caller.run_script("batch_create", *arguments)
     return decode_batch(row), secret.decode()
-
-
-@remote("batches.refill.v1", "job_retry")
-def refill_some(caller: Caller, batch_id: str, fence: int, cursor: int) -> Operation[int]:
-    """Retry some of the jobs that the failure of the batch's filling job has cancelled. Return the next cursor, or 0.
-
-    Raises:
-        LeaseExpired: The fence is not that of the filling job's current run.
-        QuotaExceeded: The project has no room for the next of those jobs.
-    """
-    arguments = (encode_id(batch_id), check_fence(fence), str(check_integer("cursor", cursor, 0, 2**53)))
-    _effect, cursor, report, problem = yield from caller.run_script("batch_refill", *arguments)
-    yield from revive_rest(partial(caller.run_script, "job_revive", _AS_PRINCIPAL), report)
-    if problem:
-        raise parse_script_error("batch_refill", decode_text(problem), None)
-    return int(cursor)
 
 
 def close_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:

@@ -352,6 +352,60 @@ def test_retry_reopens_the_batch_at_once_and_another_failure_cancels_it_again(co
     assert (jobs.retry(), jobs.combined) == ("completed", [[0, 1, 2]])
 
 
+def test_retry_creates_a_follow_up_again_that_retention_has_deleted(connected: App, queue: Queue) -> None:
+    jobs = FailingSplit(connected, 3)
+    connected.client.batch_wait(jobs.batch_id, timeout=30)
+    set_retention(queue, keep_failed=1)
+    assert prune_jobs(queue) == 1
+    assert (jobs.retry(), jobs.combined) == ("completed", [[0, 1, 2]])
+
+
+def test_retry_does_not_create_a_follow_up_again_that_was_cancelled(connected: App, queue: Queue) -> None:
+    jobs = FailingSplit(connected, 3)
+    connected.client.retry(jobs.job_id)
+    connected.client.cancel(jobs.last.job_id, reason="dependency is not needed")
+    set_retention(queue, keep_failed=0)
+    assert prune_jobs(queue) == 1
+    connected.run(burst=True)
+    assert (list_statuses(connected), jobs.combined) == (["completed"], [])
+
+
+@pytest.mark.parametrize("count", [2, 230])
+def test_retry_restores_a_batch_that_a_finished_step_has_opened(app: App, inline: InlineWorker, count: int) -> None:
+    jobs = Pipeline(app)
+    runs: list[None] = []
+
+    def begin() -> str:
+        batch = app.batch("document")
+        jobs.page.options(batch=batch).enqueue_many((number,) for number in range(count))
+        jobs.combine.options(after=[batch]).enqueue(batch.batch_id)
+        return batch.batch_id
+
+    @app.job(max_attempts=1, priority=1)
+    def split() -> None:
+        runs.append(None)
+        batch_id = current_job().step("begin", begin)
+        fail_first_run(len(runs) == 1)
+        app.batch_handle(batch_id).close()
+
+    job_id = split.enqueue().job_id
+    inline.drain()
+    assert (jobs.pages, list_statuses(app)) == ([], ["failed"])
+    app.client.retry(job_id)
+    inline.drain()
+    assert (list_statuses(app), jobs.combined) == (["completed"], [list(range(count))])
+
+
+def test_cancellation_stops_the_return_of_the_jobs(connected: App) -> None:
+    jobs, client = FailingSplit(connected, 230), connected.client
+    client.batch_wait(jobs.batch_id, timeout=30)
+    client.retry(jobs.job_id)
+    client.job_claim(kind="split")  # runs a step
+    client.batch_cancel(jobs.batch_id)
+    connected.run(burst=True, kinds=["page"])
+    assert (client.batch(jobs.batch_id).failed, jobs.pages) == (229, [])
+
+
 def test_retry_of_an_outer_batch_revives_the_follow_up_of_an_inner_one(connected: App, queue: Queue) -> None:
     jobs = Pipeline(connected)
     runs: list[None] = []
@@ -420,14 +474,18 @@ def test_retry_restores_a_stage_that_waits_for_a_batch_which_is_reopened_later(a
     assert (jobs.pages, list_statuses(app)) == ([1, 2], ["completed"] * 2)
 
 
-def test_quota_interrupts_the_undo_and_the_next_run_continues_it(connected: App, queue: Queue) -> None:
-    jobs = FailingSplit(connected, 5)
-    connected.client.batch_wait(jobs.batch_id, timeout=30)
-    queue.shampoo.ops.change_setting("max_jobs", 4, project="p")
-    assert jobs.retry() == "failed"
-    assert "QuotaExceeded" in (connected.client.job(jobs.job_id).last_error or "")
-    queue.shampoo.ops.reset_setting("max_jobs", project="p")
-    assert (jobs.retry(), jobs.combined) == ("completed", [[0, 1, 2, 3, 4]])
+def test_jobs_return_as_the_quota_has_room_and_the_batch_waits_for_them(connected: App, queue: Queue) -> None:
+    jobs, client = FailingSplit(connected, 5), connected.client
+    client.batch_wait(jobs.batch_id, timeout=30)
+    queue.shampoo.ops.change_setting("max_jobs", 2, project="p")  # the filler and its follow-up
+    client.retry(jobs.job_id)
+    claim = client.job_claim(kind="split")
+    assert (client.batch_close(jobs.batch_id).status, client.batch(jobs.batch_id).failed) == ("running", 4)
+    client.complete(claim)
+    for _ in range(4):
+        queue.command("HSET", queue.key("profile"), "batches_due", "0")
+        client.complete(client.job_claim(kind="page"))
+    assert (client.batch(jobs.batch_id).status, jobs.last.info().status) == ("completed", "queued")
 
 
 def test_failure_after_the_block_leaves_the_closed_batch_alone(app: App, inline: InlineWorker) -> None:

@@ -64,7 +64,8 @@ def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool
 def _check_upkeep(families: Families, batch_id: str, pending: Mapping[str, float]) -> Iterator[str]:
     """A cancellation has reached each pending job that no retry has spared, or will. Held results will be released."""
     batch = families["batch"][batch_id]
-    if batch.keys() & {"cancel_cursor", "holds_results"} and batch_id not in dict(families["batch_upkeep"].get("", [])):
+    has_work = batch.keys() & {"cancel_cursor", "refill_cursor", "holds_results"}
+    if has_work and batch_id not in dict(families["batch_upkeep"].get("", [])):
         yield f"batch {batch_id} has work left, but is not in batch_upkeep"
     if "cancel_cursor" in batch and families["profile"].get("", {}).get("batches_due") != "0":
         yield f"claims would start the jobs of the cancelled batch {batch_id}"
@@ -109,7 +110,12 @@ def _check_batch(
         yield f"batch {batch_id} has a job outside its range of events"
     if "closed_at" not in batch:
         status = "open"
-    elif jobs["pending"] or is_stopping or (0 in awaited.values() and "cancelled" not in batch):
+    elif (
+        jobs["pending"]
+        or is_stopping
+        or "refill_cursor" in batch
+        or (0 in awaited.values() and "cancelled" not in batch)
+    ):
         status = "running"
     elif (
         jobs["failed"]

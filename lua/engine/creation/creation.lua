@@ -164,6 +164,9 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
     end
     if filled then
       Filling.remember(filled, job_id)
+      if options.blocked_by and not batch then
+        Filling.mark(ctx, filled, job_id)
+      end
     end
     -- Other options, and quotas, must be checked for each job. `ctx.created` shows that the call has several jobs.
     if ctx.created and not (options or ctx.controls or ctx.admitted) then

@@ -3,6 +3,9 @@
 -- The client derives the batch's ID from the filler, and gives each job a key that is the same in every run. The hash
 -- `batch_fill:<batch ID>` maps each key to the result of its create: the job's ID, or `=<ID>` for a duplicate. It
 -- outlasts the jobs, which retention may delete between two runs. batch_parents.lua deletes it in the end.
+--
+-- But if retention deletes a job that has only failed with a parent, its key goes too, so the next run creates it again.
+-- That is not so for a batch's job: its result would be out of order, and its batch reports the loss by failing.
 local Auth = require('lib.auth')
 local Batches = require('engine.store.batches')
 local Records = require('engine.store.records')
@@ -20,14 +23,14 @@ end
 
 -- Returns the batch if the caller may fill it, or nil and an error. Returns neither for a batch that the caller cannot
 -- see, because a filler may also create ordinary jobs on another queue.
-function Filling.check(ctx, batch_id, fence, is_new_job)
+local function check(ctx, batch_id, fence)
   ctx.has_wildcard = Auth.granted(ctx, '*')
   local batch = Batches.get_visible(ctx, batch_id)
   if not (batch and ctx.conductor and Auth.granted(ctx, batch.project)) then
     return nil
   end
   -- An outbox may send a job after the run that committed it has ended, even after the filler has completed.
-  if is_new_job and fence == COMMITTED then
+  if fence == COMMITTED then
     return batch.filler and batch
   end
   if not Filling.is_current_run(ctx, batch.filler and Records.read(ctx, batch.filler), fence) then
@@ -45,7 +48,7 @@ function Filling.find(ctx, option)
   end
   if not (ctx.fill and ctx.fill.run == run) then
     local batch_id, fence = run:match('(%S*) (%S*)')
-    local batch, problem = Filling.check(ctx, batch_id, fence, true)
+    local batch, problem = check(ctx, batch_id, fence)
     ctx.fill = { run = run, batch = batch, problem = problem }
   end
   local batch = ctx.fill.batch
@@ -53,7 +56,7 @@ function Filling.find(ctx, option)
     return nil, ctx.fill.problem
   end
   local hash = Batches.fill_key(ctx, batch)
-  return { filler = batch.filler, hash = hash, key = key, result = call('HGET', hash, key) }
+  return { batch_id = batch.id, filler = batch.filler, hash = hash, key = key, result = call('HGET', hash, key) }
 end
 
 -- Returns the secret of the filler's first run. An outbox derives its jobs' IDs from it, so that each run knows them in
@@ -69,6 +72,18 @@ end
 
 function Filling.remember(entry, result)
   call('HSET', entry.hash, entry.key, result)
+end
+
+-- Lets retention find the entry of a new job that has parents, and is in no batch.
+function Filling.mark(ctx, entry, job_id)
+  call('HSET', ctx.prefix .. 'job:' .. job_id, 'fill_batch', entry.batch_id, 'fill_key', entry.key)
+end
+
+-- Returns the key of a marked job that has failed, if a parent is the cause.
+function Filling.key_to_forget(job_key)
+  local key, blocked_by, cancelled, reason =
+    unpack(call('HMGET', job_key, 'fill_key', 'blocked_by', 'cancelled', 'reason'))
+  return blocked_by and not cancelled and (reason or ''):find('^dependency ') and key
 end
 
 return Filling

@@ -25,7 +25,7 @@ local function check_listings(ctx, batch)
     expect(ctx, ZSET, times, batch.id, tonumber(call('ZSCORE', times, batch.id)) or batch.changed_at)
   end
   local upkeep = Batches.upkeep_key(ctx)
-  if batch.cancel_cursor or batch.holds_results then
+  if Batches.needs_upkeep(batch) then
     expect(ctx, ZSET, upkeep, batch.id, tonumber(call('ZSCORE', upkeep, batch.id)) or 0)
   end
   if batch.cancel_cursor then

@@ -207,6 +207,16 @@ local function add_as_reader(ctx, job, add)
   end
 end
 
+-- A failed job may be a reader of a batch, but need not be.
+local function add_as_failed_reader(ctx, job, add)
+  for parent_id in Dependencies.parents(job) do
+    local key = Finished.readers_key(ctx, parent_id)
+    if Batches.get(ctx, parent_id) and call('ZSCORE', key, job.id) then
+      add(ZSET, key, job.id, Finished.FAILED_READER)
+    end
+  end
+end
+
 local function add_unfinished(ctx, job, add, queue)
   add_as_reader(ctx, job, add)
   if Unique.holds_key(job) and not (Records.is_exhausted(ctx, job) or Records.is_overdue(ctx, job)) then
@@ -266,6 +276,7 @@ local function add_finished(ctx, job, add, queue)
   local last_event = tonumber(job.last_event)
   if job.state == 'failed' then
     add(ZSET, Queues.key(ctx, 'failed', queue), job.id, last_event)
+    add_as_failed_reader(ctx, job, add)
   end
   if call('ZSCORE', held, job.id) and awaits_release(ctx, job) then
     index = held

@@ -10,6 +10,7 @@ local int = require('lib.codec').int
 
 local call = redis.call
 local REASON = 'its batch was cancelled' -- `BATCH_CANCEL_REASON` in operations/queries/triage.py
+local BLAME = REASON .. ', because job '
 local BatchCancellation = {}
 
 -- Closes and cancels a batch, unless it has completed. Returns whether that has changed anything.
@@ -30,6 +31,7 @@ function BatchCancellation.accept(ctx, batch, job_id)
     cancelled_for = job_id or false,
     has_spared = false,
     cancel_cursor = 0,
+    refill_cursor = false,
   })
   Batches.request_upkeep(ctx, batch, 0)
   BatchCounts.settle(ctx, batch)
@@ -43,10 +45,11 @@ function BatchCancellation.lift(ctx, batch)
 end
 
 -- Opens a batch again that was cancelled while open, for its filler's next run. A caller's cancellation stays.
--- Returns whether it has opened the batch.
+-- Returns whether it has opened the batch. batch_refill.lua then brings its jobs back.
 function BatchCancellation.reopen(ctx, batch)
   if batch.incomplete and (batch.cancelled_for or not batch.cancelled) then
-    Batches.set(batch, { closed_at = false, incomplete = false })
+    Batches.set(batch, { closed_at = false, incomplete = false, refill_cursor = 0 })
+    Batches.request_upkeep(ctx, batch, 0)
     BatchCancellation.lift(ctx, batch)
     return true
   end
@@ -60,20 +63,16 @@ function BatchCancellation.lift_if_undone(ctx, batch)
   end
 end
 
-local function blame(job_id)
-  return REASON .. ', because job ' .. job_id .. ' failed'
-end
-
 -- Returns the reason for the jobs of the batch's current cancellation. No other cancellation has the same.
 function BatchCancellation.reason(batch)
-  local cause = batch.cancelled_for and blame(batch.cancelled_for) or REASON
+  local cause = batch.cancelled_for and BLAME .. batch.cancelled_for .. ' failed' or REASON
   return cause .. ' (batch ' .. batch.id .. ', cancellation ' .. int(batch.cancellations) .. ')'
 end
 
--- Whether a job has failed because its batch was cancelled: for any cause, or for the failure of the job `cause_id`.
-function BatchCancellation.has_cancelled(ctx, job_id, cause_id)
+-- Whether a job has failed because its batch was cancelled: for any cause, or only for the failure of its filler.
+function BatchCancellation.has_cancelled(ctx, job_id, is_for_filler)
   local cancelled, reason = unpack(call('HMGET', ctx.prefix .. 'job:' .. job_id, 'cancelled', 'reason'))
-  local start = cause_id and blame(cause_id) or REASON
+  local start = is_for_filler and BLAME or REASON
   return cancelled and reason and reason:sub(1, #start) == start
 end
 

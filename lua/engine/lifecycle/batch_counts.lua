@@ -76,7 +76,7 @@ function BatchCounts.derive_status(ctx, batch, pending)
   if not batch.closed_at then
     return 'open'
   end
-  if pending > 0 then
+  if pending > 0 or batch.refill_cursor then
     return 'running'
   end
   -- Cancelling a batch does not stop the jobs whose duplicates it has skipped. So it fails, whatever becomes of them.

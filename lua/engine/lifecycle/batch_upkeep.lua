@@ -1,11 +1,12 @@
--- The work on batches that no job's own script does: clearing cancelled batches, releasing the results that were held
--- for a batch's dependents, and deleting batches that ended.
+-- The work on batches that no job's own script does: clearing cancelled batches, refilling reopened ones, releasing the
+-- results that were held for a batch's dependents, and deleting batches that ended.
 --
 -- The profile's `batches_due` is the time of the next step. It exists while the profile has any batch. Steps run in
 -- calls that handle no job, such as heartbeats, empty claims and waits, so that jobs pay nothing for them. But while a
--- batch is being cleared or its results released, `batches_due` is 0, and every claim begins with a step.
+-- batch has such work, `batches_due` is 0, and every claim begins with a step.
 local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local BatchCounts = require('engine.lifecycle.batch_counts')
+local BatchRefill = require('engine.lifecycle.batch_refill')
 local Batches = require('engine.store.batches')
 local Cascade = require('engine.lifecycle.cascade')
 local Dependencies = require('engine.store.dependencies')
@@ -89,9 +90,10 @@ local function serve_batches(ctx)
     local batch = Batches.get(ctx, entries[n])
     local caller = ctx.caller
     ctx.caller = Events.SYSTEM_CALLER
-    local has_worked = batch and (BatchUpkeep.cancel_jobs(ctx, batch) or release_results(ctx, batch))
+    local has_worked = batch
+      and (BatchUpkeep.cancel_jobs(ctx, batch) or BatchRefill.step(ctx, batch) or release_results(ctx, batch))
     ctx.caller = caller
-    if batch and (batch.cancel_cursor or batch.holds_results) then
+    if batch and Batches.needs_upkeep(batch) then
       call('ZADD', key, int(has_worked and (entries[n + 1] + 1) % MAX_TURNS or ctx.now), batch.id)
     else
       call('ZREM', key, entries[n])
@@ -107,7 +109,7 @@ end
 local function delete(ctx, batch)
   Batches.unindex(ctx, batch)
   call('UNLINK', batch.key, Batches.jobs_key(ctx, batch, 'failed'), Batches.jobs_key(ctx, batch, 'results'))
-  call('UNLINK', Batches.jobs_key(ctx, batch, 'awaited'))
+  call('UNLINK', Batches.jobs_key(ctx, batch, 'awaited'), Finished.readers_key(ctx, batch.id))
   Batches.remember(ctx, batch.id, false)
   Dependencies.parent_ended(ctx, batch.id, 'missing')
 end
@@ -125,9 +127,14 @@ local function delete_ended(ctx, profile, status)
     local batch = Batches.get(ctx, batch_id)
     if not batch or batch.status ~= status then
       call('ZREM', key, batch_id)
-    elseif batch.holds_results or Finished.is_batch_read(ctx, batch) then
+    elseif Finished.is_batch_awaited(ctx, batch) then
       -- Its filler may run again, or a dependent may still read its counts, so treat it as if it had just ended.
       call('ZADD', key, ctx.now_text, batch_id)
+    elseif batch.holds_results then
+      -- Failed dependents do not keep a batch. A later step deletes it, once its results are released.
+      if call('UNLINK', Finished.readers_key(ctx, batch.id)) == 1 then
+        Batches.request_upkeep(ctx, batch, 0)
+      end
     else
       delete(ctx, batch)
       has_deleted = true

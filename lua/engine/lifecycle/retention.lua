@@ -21,10 +21,12 @@
 --   hold_until        retention deletes nothing before this time; `shampoo doctor` sets it
 --   retention_error   the error of the latest failed step; the next successful step clears it
 local BatchCounts = require('engine.lifecycle.batch_counts')
+local Batches = require('engine.store.batches')
 local Codec = require('lib.codec')
 local Counters = require('engine.store.counters')
 local Dependencies = require('engine.store.dependencies')
 local Events = require('lib.events')
+local Filling = require('engine.creation.filling')
 local Finished = require('engine.store.finished')
 local History = require('lib.history')
 local IdleWorkers = require('engine.scheduling.idle_workers')
@@ -87,7 +89,7 @@ local JOB_FIELDS = { 'state', 'project', 'kind', 'bytes', 'lane_id', 'has_depend
 local SETTING_OF = { completed = 'keep_jobs', failed = 'keep_failed' }
 -- For each setting, the fraction of `maxmemory` above which its default normally drops to the minimum (see `has_room`).
 -- The fraction is lower for completed jobs (`keep_jobs`), so that they are deleted before failed jobs.
-local ROOM = { keep_jobs = 0.5, keep_failed = 0.6 }
+local ROOM = { keep_jobs = 0.5, keep_failed = Finished.RETRY_ROOM }
 local Retention = {}
 
 -- The indexes that share each state's limits, in the order in which they are emptied.
@@ -184,7 +186,9 @@ local function select_job(ctx, selection, excess, job_id)
     job.lane_id, job.is_parent, job.has_log, job.batch_id = lane_id, has_dependents, log, batch_id
   end
   if state == 'failed' then
-    job.blocked_by, job.has_values = unpack(call('HMGET', key, 'blocked_by', 'value_bytes'))
+    job.blocked_by, job.has_values, job.after, job.after_any, job.fill_batch =
+      unpack(call('HMGET', key, 'blocked_by', 'value_bytes', 'after', 'after_any', 'fill_batch'))
+    job.fill_key = job.fill_batch and Filling.key_to_forget(key)
   end
   local is_needed = (has_dependents or batch_id) and Finished.is_needed(ctx, job, state)
   local list = is_needed and selection.to_hold or selection.to_delete
@@ -269,6 +273,14 @@ local function unindex(ctx, job, state)
   end
   if job.blocked_by then
     Dependencies.unlink(ctx, job)
+  end
+  for parent_id in Dependencies.parents(job) do
+    if Batches.get_parent(ctx, parent_id) then
+      try_call('ZREM', Finished.readers_key(ctx, parent_id), job.id)
+    end
+  end
+  if job.fill_key then
+    try_call('HDEL', Batches.fill_key(ctx, { id = job.fill_batch }), job.fill_key)
   end
   if job.is_parent then
     call('DEL', Finished.readers_key(ctx, job.id))

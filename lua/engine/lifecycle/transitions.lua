@@ -225,7 +225,7 @@ function Transitions.finish(ctx, job, state, result_ref, options)
   end
   Counters.finished(queue, 1, job.bytes, state)
   Index.remove(ctx, queue, job)
-  Finished.add(ctx, queue, job, state, event)
+  Finished.add(ctx, queue, job, state, event, options.cancelled)
   count_finish(ctx, queue, job, state, options)
   if job.due_at and awaits_first_run(ctx, job) then
     call('HSET', job.key, 'due_at', int(job.due_at))

@@ -33,6 +33,7 @@
 --   cancellations         how often it has been cancelled
 --   cancelled_for         the job whose failure has caused the cancellation. Absent if a caller has asked for it
 --   cancel_cursor         present while pending jobs are left to cancel: the score after which that continues
+--   refill_cursor         likewise, while failed jobs are left to bring back (see batch_refill.lua)
 --   has_spared            a flag: one of its jobs has been retried since the cancellation
 --   holds_results         a flag: retention has held some of its results for its dependents (see finished.lua)
 --   release_cursor        present while those are being released: the score after which that continues
@@ -46,7 +47,7 @@
 -- Only during a call
 --   id, key               its ID, and the key of its hash
 --   takes_jobs            whether batch_admission.lua lets jobs join it during this call; nil until it has decided
---   has_readers           whether an unfinished job waits for it; nil until finished.lua has checked
+--   has_readers           whether a job may still read its results; nil until finished.lua has checked
 --   is_retried            whether this call has retried one of its jobs
 --   newly_worked, work_began_at   what this call adds to `worked`, and when the first of those jobs was claimed
 --   joined, completed     buffers of scores and IDs of new jobs, and of the IDs of completed jobs
@@ -74,7 +75,7 @@ local TEXT_FIELDS = {
   'reviving',
   'filler',
 }
-local OPTIONAL_NUMBER_FIELDS = { 'closed_at', 'ended_at', 'cancel_cursor', 'release_cursor' }
+local OPTIONAL_NUMBER_FIELDS = { 'closed_at', 'ended_at', 'cancel_cursor', 'refill_cursor', 'release_cursor' }
 -- These count as 0 if they are absent.
 local NUMBER_FIELDS = {
   'created_at',
@@ -234,6 +235,10 @@ end
 -- Has batch_upkeep.lua run at the time `at`, or never if that is infinite.
 function Batches.set_due(ctx, at)
   Context.set_due_time(ctx, 'batches_due', at)
+end
+
+function Batches.needs_upkeep(batch)
+  return batch.cancel_cursor or batch.refill_cursor or batch.holds_results
 end
 
 -- Gives the batch turns in batch_upkeep.lua, from the time `at` on. With 0, every claim runs a step.

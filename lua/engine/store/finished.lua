@@ -4,7 +4,7 @@
 --   finished:never_ran    the same for the failed jobs that never ran, which are not in `finished:failed`
 --   finished:batch_never_ran   the same for those of them that are in a batch, which are not in `finished:never_ran`
 --   readers:<parent>      the unfinished jobs that depend on a job, and so may read it; scored 1 if they accept its
---                         failure, or else 0
+--                         failure, or else 0. A batch's also has the dependents that have failed, scored FAILED_READER
 --   held                  finished jobs that were due for deletion but are still needed, scored as in `finished`
 --
 -- In the profile's hash, `<state>_bytes` is the total size of the jobs in a state, and `<state>_held_bytes` is the part
@@ -15,6 +15,7 @@ local Batches = require('engine.store.batches')
 local Codec = require('lib.codec')
 local Dependencies = require('engine.store.dependencies')
 local History = require('lib.history')
+local Memory = require('lib.memory')
 local Queues = require('engine.store.queues')
 local Stopping = require('engine.store.stopping')
 
@@ -28,7 +29,12 @@ local BYTES_PER_STEP = 65536
 -- A new job of up to this size triggers no extra retention step. The regular one, every 100 events, frees enough.
 local SMALL_JOB_BYTES = 512
 local PRUNED_FIELDS = { 'completed_pruned', 'failed_pruned', 'never_ran_pruned', 'batch_never_ran_pruned' }
-local Finished = {}
+-- How long an open batch keeps its results for a dependent that is yet to be created.
+local OPEN_BATCH_MS = 86400000
+local Finished = {
+  FAILED_READER = 2,
+  RETRY_ROOM = 0.6, -- the fraction of `maxmemory` above which what only a retry would need is no longer kept
+}
 
 function Finished.key(ctx, index)
   return ctx.prefix .. 'finished:' .. index
@@ -115,11 +121,22 @@ function Finished.has_readers(ctx, job_id, state)
 end
 
 -- Whether an unfinished job waits for the batch, or the next run of its filler may still create one.
-function Finished.is_batch_read(ctx, batch)
-  return batch.filler or call('EXISTS', Finished.readers_key(ctx, batch.id)) == 1
+function Finished.is_batch_awaited(ctx, batch)
+  return batch.filler or call('ZCOUNT', Finished.readers_key(ctx, batch.id), '0', '1') > 0
 end
 
--- Returns the batch of a completed job, if the job has a result that an unfinished dependent of the batch may read.
+-- Whether a job may still read the batch's results. One that is yet to be created, or to be retried, counts only while
+-- Redis has room and the results are whole.
+function Finished.is_batch_read(ctx, batch)
+  if Finished.is_batch_awaited(ctx, batch) then
+    return true
+  end
+  local is_filling = batch.status == 'open' and ctx.now < batch.created_at + OPEN_BATCH_MS
+  local may_be_read = is_filling or call('EXISTS', Finished.readers_key(ctx, batch.id)) == 1
+  return may_be_read and batch.deleted_results == 0 and not Memory.is_above(ctx, Finished.RETRY_ROOM)
+end
+
+-- Returns the batch of a completed job, if the job has a result that a dependent of the batch may read.
 local function find_read_batch(ctx, job)
   local batch = Batches.get(ctx, job.batch_id)
   if batch and batch.has_readers == nil then
@@ -186,9 +203,13 @@ function Finished.release(ctx, job_id)
   remove_held(ctx, job_id, state, job.bytes)
 end
 
-local function release_parents(ctx, job)
+-- Takes a job out of its parents' readers. With `awaits_retry`, it stays a failed reader of those that are batches.
+local function release_parents(ctx, job, awaits_retry)
   for parent_id in Dependencies.parents(job) do
-    if try_call('ZREM', Finished.readers_key(ctx, parent_id), job.id) == 1 then
+    local key = Finished.readers_key(ctx, parent_id)
+    if awaits_retry and Batches.get_parent(ctx, parent_id) then
+      try_call('ZADD', key, Finished.FAILED_READER, job.id)
+    elseif try_call('ZREM', key, job.id) == 1 then
       Finished.release(ctx, parent_id)
     end
   end
@@ -200,7 +221,7 @@ end
 
 -- Adds a finished job to its indexes. The score is `event`, the number of the job's last event. For a completed job,
 -- the write is buffered until `flush`.
-function Finished.add(ctx, queue, job, state, event)
+function Finished.add(ctx, queue, job, state, event, is_cancelled)
   if state == 'failed' then
     call('ZADD', Queues.key(ctx, 'failed', queue), event, job.id)
     Finished.add_to_index(ctx, job, state, event)
@@ -212,7 +233,7 @@ function Finished.add(ctx, queue, job, state, event)
     queue.completed = completed
   end
   if job.after or job.after_any then
-    release_parents(ctx, job)
+    release_parents(ctx, job, state == 'failed' and not is_cancelled)
   end
   if job.bytes >= LARGE_JOB_BYTES then
     request_steps(ctx, job.bytes)

@@ -25,6 +25,8 @@
 --   lane_id               the ID of its lane
 --   batch_id              the ID of its batch, which retention may have deleted. It does not need `extended`
 --   trace                 the producer's trace context, URL-encoded
+-- Written at creation by a batch's filler, if the job waits for parents and is in no batch (see filling.lua)
+--   fill_batch, fill_key  the ID of the filler's batch, and the job's key in that batch's `batch_fill`
 -- Written at creation by a schedule. They need `attempts`, like `trace`
 --   tick, tick_zone       the scheduled time that the job is for, and the name of the schedule's time zone
 -- Written while it waits

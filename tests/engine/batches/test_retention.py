@@ -3,6 +3,7 @@
 import pytest
 
 from shampoo_queue import Client, JobOutcome
+from shampoo_queue.contract.states import CompletionOutcome
 from tests.engine.batches.helpers import counts, fill, finish, follow
 from tests.support.queue import Clock, Queue
 from tests.support.retention import profile_fields, prune_jobs, set_retention, stored_job_ids
@@ -51,6 +52,53 @@ def test_many_results_are_released_in_steps_that_a_new_dependent_stops(
     client.cancel(first)
     prune_jobs(queue)
     assert stored_job_ids(queue).isdisjoint(job_ids)
+
+
+@pytest.mark.parametrize("outcome", ["failed", "completed"])
+def test_results_are_kept_until_each_failed_dependent_is_deleted_or_done(
+    queue: Queue, client: Client, outcome: CompletionOutcome
+) -> None:
+    set_retention(queue, keep_jobs=0)
+    batch_id, job_ids = fill(client, 3)
+    dependents = [follow(client, after=[batch_id]) for _ in range(2)]
+    finish(client, outcome)
+    complete_with_results(client, 2)
+    while claim := client.job_claim(kind="follow_up"):
+        client.fail(claim)
+    prune_jobs(queue)
+    client.retry(dependents[1], ignore_parents=True)
+    client.complete(client.job_claim(kind="follow_up"))
+    prune_jobs(queue)
+    assert stored_job_ids(queue) >= set(job_ids[1:])
+    set_retention(queue, keep_failed=0)
+    for _ in range(2):
+        prune_jobs(queue)
+    assert stored_job_ids(queue) == set()
+
+
+def test_failed_dependent_does_not_keep_a_batch_beyond_its_limit(queue: Queue, client: Client) -> None:
+    set_retention(queue, keep_jobs=0)
+    batch_id, job_ids = fill(client, 2)
+    dependent = follow(client, after=[batch_id])
+    finish(client, "failed")
+    complete_with_results(client, 1)
+    prune_jobs(queue)
+    assert job_ids[1] in stored_job_ids(queue)
+    set_retention(queue, keep_batches=0)
+    for _ in range(2):
+        prune_jobs(queue)
+    assert (stored_job_ids(queue), client.batches().batches) == ({job_ids[0], dependent}, [])
+
+
+def test_open_batch_keeps_its_results_for_a_day(queue: Queue, client: Client, clock: Clock) -> None:
+    set_retention(queue, keep_jobs=0)
+    fill(client, 2, close=False)
+    complete_with_results(client, 2)
+    clock.advance(DAY - 60)
+    assert prune_jobs(queue) == 0
+    clock.advance(120)
+    prune_jobs(queue)
+    assert stored_job_ids(queue) == set()
 
 
 def test_held_results_do_not_push_out_other_jobs(queue: Queue, client: Client) -> None:

@@ -76,6 +76,23 @@ def test_jobs_beyond_the_minimum_stay_while_there_is_room(unaudited: Queue) -> N
     assert admin.doctor(unaudited.shampoo) == []
 
 
+def test_results_for_a_retry_or_an_open_batch_stay_only_while_there_is_room(queue: Queue) -> None:
+    client = queue.principal("c", "p", conductor=True)
+    queue.shampoo.ops.change_setting("keep_jobs", 0)
+    failed, left_open = (client.batch_create(name, project="p").batch_id for name in ("failed", "open"))
+    client.enqueue(kind="follow_up", project="p", after=[failed])
+    client.create_many([{"kind": "k", "batch_id": batch_id} for batch_id in (failed, failed, left_open)])
+    client.batch_close(failed)
+    client.fail(client.job_claim(kind="k"))
+    for _ in range(2):
+        client.complete(client.job_claim(kind="k"), result="page")
+    for share, kept in [(0.55, 2), (0.65, 0)]:
+        set_share_used(queue, share)
+        prune_jobs(queue)
+        assert count_finished(queue) == (kept, 2)
+        assert admin.doctor(queue.shampoo) == []
+
+
 def test_buffers_of_replicas_do_not_count_as_used(queue: Queue) -> None:
     finish_in_bulk(JobFactory(queue), 200, "failed")
     queue.command("CONFIG", "SET", "repl-backlog-size", "16kb", "repl-diskless-sync-delay", 0)

@@ -148,7 +148,6 @@ def build_requests(
             "step": "",
             "occurrence": 0,
         },
-        "batches.refill.v1": {"batch_id": batch_id, "fence": fence, "cursor": 0},
         "batches.watch.v1": {"batch_id": batch_id, "timeout": 0.01},
         "batches.list.v1": {"status": "open", "name": "b", "project": project, "limit": 5, "cursor": "9"},
         "batches.load.v1": {"job": job | {"batch_id": batch_id}, "position": 0, "digest": "", "lines": [["x", "d"]]},

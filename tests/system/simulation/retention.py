@@ -59,6 +59,8 @@ def check_survivors(ledger: Ledger, now: int) -> None:
     held = {job.parent for job in ledger.jobs.values() if job.status(now) == "exhausted"}
     unfilled = [job.plan.fills for job in ledger.jobs.values() if job.plan.fills and job.state != "completed"]
     held |= {job for job in ledger.jobs.values() if job.plan.batch in unfilled and job.has_result}
+    followed = [job.plan.follows for job in ledger.jobs.values() if job.status(now) == "failed" and not job.is_deleted]
+    held |= {job for job in ledger.jobs.values() if job.plan.batch and job.plan.batch in followed and job.has_result}
     held |= {job for batch in held if isinstance(batch, Batch) for job in batch.jobs if job.has_result}
     held |= {job for job in ledger.jobs.values() if job.plan.batch and job.state != "completed" and not _has_run(job)}
     has_retries = any(job.has_used_attempt for job in ledger.jobs.values())  # those have pushed out others, and left
