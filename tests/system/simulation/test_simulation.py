@@ -52,7 +52,9 @@ UNLINK_NEWEST_JOB = "unlink(ctx, { { id = call('ZRANGE', ctx.prefix .. 'jobs', -
 LIFT_DEADLINE = "  if start_by then call('HSET', key, 'start_by', '') end\n  if queue.wakeups > 0"
 TRY_EACH_PROJECT = "local last = #projects\n  if true then return projects[first] and first end"
 BATCH_COUNTS = "engine/lifecycle/batch_counts.lua"
-RELEASE_EARLY = "  Dependencies.parent_ended(ctx, batch.id, 'completed')\n  if pending > 0 then\n"
+RELEASE_EARLY = (
+    "  Dependencies.parent_ended(ctx, batch.id, 'completed')\n  if pending > 0 or batch.refill_cursor then\n"
+)
 JOB_END = "    OnJobEnd.run(ctx, job, state)\n"
 REQUEUE = "if job.after_any and state == 'completed' then Transitions.requeue(ctx, Records.read(ctx, job.id)) end\n"
 FAULTS = {
@@ -118,10 +120,12 @@ FAULTS = {
         "should be running",
         29,
         BATCH_COUNTS,
-        "pending > 0 then\n    return 'running'",
-        "pending > 0 then return 'open'",
+        "pending > 0 or batch.refill_cursor then\n    return 'running'",
+        "pending > 0 or batch.refill_cursor then return 'open'",
     ),
-    "early follow-up": Fault("was claimed although", 29, BATCH_COUNTS, "  if pending > 0 then\n", RELEASE_EARLY),
+    "early follow-up": Fault(
+        "was claimed although", 29, BATCH_COUNTS, "  if pending > 0 or batch.refill_cursor then\n", RELEASE_EARLY
+    ),
     "follow-up twice": Fault(
         "was claimed although", 29, "engine/lifecycle/transitions.lua", JOB_END, JOB_END + REQUEUE
     ),
