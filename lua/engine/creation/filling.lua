@@ -4,7 +4,7 @@
 -- `batch_fill:<batch ID>` maps each key to the result of its create: the job's ID, or `=<ID>` for a duplicate. It
 -- outlasts the jobs, which retention may delete between two runs. batch_parents.lua deletes it in the end.
 --
--- But if retention deletes a job that has only failed with a parent, its key goes too, so the next run creates it again.
+-- But if retention deletes a job that has only failed with a parent, its key goes too, and the next run recreates it.
 -- That is not so for a batch's job: its result would be out of order, and its batch reports the loss by failing.
 local Auth = require('lib.auth')
 local Batches = require('engine.store.batches')
