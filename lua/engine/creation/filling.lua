@@ -79,11 +79,4 @@ function Filling.mark(ctx, entry, job_id)
   call('HSET', ctx.prefix .. 'job:' .. job_id, 'fill_batch', entry.batch_id, 'fill_key', entry.key)
 end
 
--- Returns the key of a marked job that has failed, if a parent is the cause.
-function Filling.key_to_forget(job_key)
-  local key, blocked_by, cancelled, reason =
-    unpack(call('HMGET', job_key, 'fill_key', 'blocked_by', 'cancelled', 'reason'))
-  return blocked_by and not cancelled and (reason or ''):find('^dependency ') and key
-end
-
 return Filling

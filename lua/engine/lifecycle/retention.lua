@@ -26,7 +26,6 @@ local Codec = require('lib.codec')
 local Counters = require('engine.store.counters')
 local Dependencies = require('engine.store.dependencies')
 local Events = require('lib.events')
-local Filling = require('engine.creation.filling')
 local Finished = require('engine.store.finished')
 local History = require('lib.history')
 local IdleWorkers = require('engine.scheduling.idle_workers')
@@ -163,6 +162,12 @@ function Retention.excess(ctx, profile, state)
   }
 end
 
+-- Returns a failed job's `fill_key` if a parent is the cause. Its filler must then create it again (see filling.lua).
+local function find_fill_key(job_key)
+  local fill_key, cancelled, reason = unpack(call('HMGET', job_key, 'fill_key', 'cancelled', 'reason'))
+  return not cancelled and (reason or ''):find('^dependency ') and fill_key
+end
+
 -- Adds the oldest remaining job to `selection.to_delete`, or to `selection.to_hold` if it is still needed.
 -- Returns false, and adds nothing, if the retention limits allow the job to stay.
 local function select_job(ctx, selection, excess, job_id)
@@ -188,7 +193,7 @@ local function select_job(ctx, selection, excess, job_id)
   if state == 'failed' then
     job.blocked_by, job.has_values, job.after, job.after_any, job.fill_batch =
       unpack(call('HMGET', key, 'blocked_by', 'value_bytes', 'after', 'after_any', 'fill_batch'))
-    job.fill_key = job.fill_batch and Filling.key_to_forget(key)
+    job.fill_key = job.fill_batch and job.blocked_by and find_fill_key(key)
   end
   local is_needed = (has_dependents or batch_id) and Finished.is_needed(ctx, job, state)
   local list = is_needed and selection.to_hold or selection.to_delete
