@@ -52,11 +52,11 @@ class Harness:
             self.expire()  # the queue can only remember that a timer was due if a script ran at that time
         self.trace.append(f"{ms:+} ms")
         self.clock.set(self.clock.now + ms)
-        delayed_groups, stops = len(self.model.group_delays), self.model.stops_ended
+        delayed_groups = len(self.model.group_delays)
         self.model.set_time(self.clock.now)
         self.model.coverage["parent's last lease expired"] += len(self.model.ended)
         # Dependents and overdue jobs fail, and a delayed group rejoins the rotation, only when a script notices.
-        has_ended = self.model.ended or self.model.stops_ended > stops
+        has_ended = self.model.ended or self.model.expired_stops
         if has_ended or self.model.find_overdue() or len(self.model.group_delays) < delayed_groups:
             self.expire()
             self._settle(len(self.model.events))

@@ -67,6 +67,8 @@ class Jobs(Turns):
             previous = job.state
             self._finish(job, "failed", f"not {'retried' if job.attempts else 'started'} within its ttl_seconds")
             self._record_job_event(job, "job.failed", previous, "system", job.reason)
+        while self.expired_stops:  # they count as ending after the overdue jobs
+            self.note_end(self.expired_stops.pop())
         while self.ended:
             self.ended.sort()
             _, parent_id, status = self.ended.pop(0)
@@ -174,6 +176,7 @@ class Jobs(Turns):
         if job.stops_at:
             self.coverage["stop reported"] += 1
             self.end_stop(job)
+            self.note_end(job)
         if self.stopping.pop((job.job_id, job.fence), None):
             self.last_change[job.project] = self.tick + 1
 

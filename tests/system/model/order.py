@@ -133,7 +133,7 @@ class ClaimOrder(Lanes):
         self.past_claims: set[tuple[str, int]] = set()  # job ID and fence of those that have left the window once
         self.ended: list[tuple[int, str, str]] = []  # event count, job ID and status, until dependents have settled
         self.coverage = Counter[str]()  # how often each rule applied
-        self.stops_ended = 0
+        self.expired_stops: list[Job] = []  # cancelled jobs whose lease has ended, until dependents have settled
         self.tick = 0
         self.rotation: dict[tuple[str, str], int] = {}  # when a (kind filter, project) last got work or was served
         self.maybe_moved: dict[tuple[str, str], int] = {}  # the same for turns that may have been another rotation's
@@ -154,6 +154,7 @@ class ClaimOrder(Lanes):
         for job in sorted(self.jobs.values(), key=lambda job: (job.stops_at, job.job_id)):
             if 0 < job.stops_at <= now:
                 self.end_stop(job)
+                self.expired_stops.append(job)
         for project, group in [name for name, ends_at in self.group_delays.items() if ends_at <= now]:
             del self.group_delays[project, group]
             self.last_change[project] = self.tick + 1
@@ -164,10 +165,8 @@ class ClaimOrder(Lanes):
     def end_stop(self, job: Job) -> None:
         """End a job that was cancelled while it ran."""
         job.stops_at = 0
-        self.stops_ended += 1
         if job.state == "failed":
             job.is_held = job.is_held and self.has_readers(job.job_id)
-            self.note_end(job)
 
     def note_end(self, job: Job) -> None:
         """If a job has ended, remember to settle its dependents."""
