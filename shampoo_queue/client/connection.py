@@ -5,10 +5,10 @@ from collections.abc import Callable
 from functools import cached_property
 from importlib.util import find_spec
 from types import EllipsisType
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from shampoo_queue.client.binding import Async, Blocking, Method
-from shampoo_queue.client.clients import AsyncClient, AsyncOps, AsyncRegistry, Client, Ops, Registry
+from shampoo_queue.client.clients import AsyncClient, Client
 from shampoo_queue.client.environment import DEFAULT_NAME, REMOTE_SCHEMES, Environment, read_url
 from shampoo_queue.client.fallback import warn_if_unattended
 from shampoo_queue.client.setup import DefaultPrincipal
@@ -35,6 +35,9 @@ from shampoo_queue.transport.executor import RedisTransport
 from shampoo_queue.transport.rollback import Rollback
 from shampoo_queue.transport.sync_io import SyncTransport
 
+if TYPE_CHECKING:
+    from shampoo_queue.client.operators import AsyncOps, AsyncRegistry, Ops, Registry  # noqa: F401
+
 # The highest allowed `retry_seconds`. It must stay below 60, because the server forgets a generated request ID after 60
 # seconds, and a later retry could apply a write twice.
 MAX_RETRY_SECONDS = 45
@@ -47,8 +50,6 @@ class Connection[ClientT, RegistryT, OpsT]:
     _transport: Transport
     _transport_type: Callable[..., RedisTransport]
     _client_type: Callable[..., ClientT]
-    _registry_type: Callable[..., RegistryT]
-    _ops_type: Callable[..., OpsT]
     execute: Callable[..., Any]
 
     def __init__(self, target: Any, environment: Environment, *, waits_for_restart: bool = False) -> None:
@@ -228,12 +229,18 @@ class Connection[ClientT, RegistryT, OpsT]:
     @cached_property
     def registry(self) -> RegistryT:
         """The [`Registry`][] of principals, tokens, quorums and tasks."""
-        return self._registry_type(self.operator, self.profile, self._execute_fully)
+        from shampoo_queue.client.operators import AsyncRegistry, Registry
+
+        registry_type = AsyncRegistry if isinstance(self, Async) else Registry
+        return cast(RegistryT, registry_type(self.operator, self.profile, self._execute_fully))
 
     @cached_property
     def ops(self) -> OpsT:
         """[`Ops`][], the queries and controls for operators."""
-        return self._ops_type(self.operator, self.profile, self._execute_fully)
+        from shampoo_queue.client.operators import AsyncOps, Ops
+
+        ops_type = AsyncOps if isinstance(self, Async) else Ops
+        return cast(OpsT, ops_type(self.operator, self.profile, self._execute_fully))
 
     history = Method(events_after)
 
@@ -242,7 +249,7 @@ class Connection[ClientT, RegistryT, OpsT]:
         return self.execute(defer_not_durable(operation))
 
 
-class Shampoo(Connection[Client, Registry, Ops], Blocking):
+class Shampoo(Connection[Client, "Registry", "Ops"], Blocking):
     """One profile of a queue. Open it with `connect`, and close it with `close` or use it as a context manager.
 
     Threads may share it, and a forked child opens its own sockets.
@@ -263,8 +270,6 @@ class Shampoo(Connection[Client, Registry, Ops], Blocking):
 
     _transport_type = SyncTransport
     _client_type = Client
-    _registry_type = Registry
-    _ops_type = Ops
 
     def execute[T](self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
@@ -281,13 +286,11 @@ class Shampoo(Connection[Client, Registry, Ops], Blocking):
         self.close()
 
 
-class AsyncShampoo(Connection[AsyncClient, AsyncRegistry, AsyncOps], Async):
+class AsyncShampoo(Connection[AsyncClient, "AsyncRegistry", "AsyncOps"], Async):
     """`Shampoo` for asyncio. It connects lazily, once per event loop."""
 
     _transport_type = AsyncTransport
     _client_type = AsyncClient
-    _registry_type = AsyncRegistry
-    _ops_type = AsyncOps
     transport: AsyncTransport
 
     async def execute[T](self, operation: Operation[T]) -> T:
