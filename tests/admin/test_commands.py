@@ -99,7 +99,7 @@ def test_state_that_could_not_be_read_back_is_not_saved(
         yield SimpleNamespace(state=admin.ScanState("doctor", server_id="x" * 2**27), findings=())
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("shampoo_queue.cli.subcommands.doctor.SAVE_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr("shampoo_queue.cli.subcommands.upkeep.doctor.SAVE_INTERVAL_SECONDS", 0)
     with monkeypatch.context() as patch:
         patch.setattr(admin, "scan_pages", scan_until_interrupted)
         cli.run("doctor", "--resume", str(tmp_path / "progress"))

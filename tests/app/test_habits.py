@@ -146,7 +146,7 @@ def test_worker_warns_of_an_import_for_type_checkers(
     if starts_with == "run":
         app.run(burst=True)
     else:
-        monkeypatch.setattr("shampoo_queue.cli.subcommands.work.load_worker", lambda _target: app)
+        monkeypatch.setattr("shampoo_queue.cli.subcommands.services.work.load_worker", lambda _target: app)
         Cli(queue).run("work", "shop:app", "--burst")
     assert caplog.text.count("will fail: job total: name 'Decimal' is not defined") == 1
     assert handle.info().status == "completed"

@@ -10,7 +10,7 @@ import pytest
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.subcommands import controls
+from shampoo_queue.cli.subcommands.manage import controls
 from shampoo_queue.contract.errors import Unavailable
 from tests.support.cli import Cli, on_terminal
 from tests.support.queue import Clock

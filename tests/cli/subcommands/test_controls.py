@@ -131,7 +131,7 @@ def test_pause_accepts_a_name_beside_a_longer_one(cli: Cli, holders: tuple[str, 
 def test_drain_wait_reports_the_lease_once(cli: Cli, clock: Clock) -> None:
     add_jobs(cli)
     claim = cli.done("call", "job_claim", "--as", "w", "--lease-seconds", "3")
-    with patch("shampoo_queue.cli.subcommands.controls.time", sleep=clock.advance, monotonic=lambda: 0):
+    with patch("shampoo_queue.cli.subcommands.manage.controls.time", sleep=clock.advance, monotonic=lambda: 0):
         result = cli.run("pause", "--principal", "w", "--wait")
     (line,) = result.err.splitlines()
     assert line.startswith(f"waiting for 1 lease; the last expires at {claim['lease_until']}")

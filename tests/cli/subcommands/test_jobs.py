@@ -320,7 +320,7 @@ def test_long_error_keeps_failures_in_a_table(cli: Cli) -> None:
 
 def test_prompt_covers_only_the_jobs_that_it_counted(cli: Cli) -> None:
     add_jobs(cli, 2)
-    with patch("shampoo_queue.cli.subcommands.job_actions.sys"):  # makes stdin look like a terminal
+    with patch("shampoo_queue.cli.subcommands.jobs.actions.sys"):  # makes stdin look like a terminal
         declined = cli.run("job", "cancel", "--kind", "k", input=b"n\n")
         assert declined.status == 130 and "Cancel 2 jobs?" in declined.err
         with patch("click.confirm", lambda *_, **__: add_jobs(cli)):
@@ -473,7 +473,7 @@ def test_prompt_names_unexpected_projects(
     cli: Cli, projects: list[str], own_project: str | None, question: str
 ) -> None:
     add_retrying_jobs(cli, *projects)
-    with patch("shampoo_queue.cli.subcommands.job_actions.sys"):  # makes stdin look like a terminal
+    with patch("shampoo_queue.cli.subcommands.jobs.actions.sys"):  # makes stdin look like a terminal
         result = cli.run("job", "cancel", "--kind", "k", input=b"y\n", env={"SHAMPOO_PROJECT": own_project})
     assert question in result.err
     assert cli.done("job", "list", "--status", "retrying")["count"] == 0

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from shampoo_queue.cli.subcommands import plan_progress
+from shampoo_queue.cli.subcommands.services import plan_progress
 from shampoo_queue.conductor.decisions import Decision
 from shampoo_queue.conductor.plan import load_plan
 from tests.cli.helpers import UNKNOWN_ID

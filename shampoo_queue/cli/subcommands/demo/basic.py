@@ -29,7 +29,7 @@ from shampoo_queue.cli.output import progress
 from shampoo_queue.cli.render import pluralize
 from shampoo_queue.cli.subcommands.demo.fleet import run_fleet
 from shampoo_queue.cli.subcommands.demo.hashers import KIND, hash_file, run_worker
-from shampoo_queue.cli.subcommands.history import iter_events
+from shampoo_queue.cli.subcommands.reports.history import iter_events
 from shampoo_queue.client.environment import DEFAULT_URL
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.util.signals import stop_on_signals

@@ -13,7 +13,7 @@ from pathlib import Path
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render
 from shampoo_queue.cli.hosting.supervisor import Child
-from shampoo_queue.cli.subcommands.plan_progress import STEP_STYLES
+from shampoo_queue.cli.subcommands.services.plan_progress import STEP_STYLES
 from shampoo_queue.util.git import Git, without_location
 
 NAME = "demo"  # of the principal and the project

@@ -9,7 +9,7 @@ from django import db
 from django.core.management.base import BaseCommand, CommandError
 
 from shampoo_queue import cli
-from shampoo_queue.cli.subcommands.work import work
+from shampoo_queue.cli.subcommands.services.work import work
 from shampoo_queue.contract import safe_name
 from shampoo_queue.django.apps import list_backends
 from shampoo_queue.django.backend import DEFAULT_ALIAS, ShampooBackend

@@ -16,7 +16,7 @@ from shampoo_queue.cli.listing import ERROR_PREVIEW_LENGTH, PAGING, build_row, d
 from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
 from shampoo_queue.cli.render import format_relative
 from shampoo_queue.cli.shared_options import connect, inspect
-from shampoo_queue.cli.subcommands import job_actions, messages
+from shampoo_queue.cli.subcommands.jobs import actions, messages
 from shampoo_queue.contract.errors import BatchNotFound
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.text import strip_colors
@@ -38,15 +38,15 @@ COLUMNS = ("job_id", "status", "kind", "project", "attempts", "owner", "changed_
 @click.group(
     cls=Group,
     commands=[
-        job_actions.job_retry,
-        job_actions.job_run_now,
-        job_actions.job_prioritize,
-        job_actions.job_cancel,
+        actions.job_retry,
+        actions.job_run_now,
+        actions.job_prioritize,
+        actions.job_cancel,
         messages.job_send,
     ],
 )
 def job() -> None:
-    """List, show, retry, prioritize and cancel jobs, read their logs, or send them messages.
+    """List, show, retry, prioritize, cancel or message jobs, and read their logs.
 
     To create a job, run 'shampoo call job_enqueue --kind KIND --payload TEXT'.
     """

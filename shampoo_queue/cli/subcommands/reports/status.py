@@ -21,7 +21,7 @@ from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
 from shampoo_queue.cli.profiles import call_each, select_profiles
 from shampoo_queue.cli.render import MAX_ROWS
 from shampoo_queue.cli.shared_options import inspect, warn_if_unused
-from shampoo_queue.cli.subcommands.status_view import Layout, overview, retention_warnings, workers_table
+from shampoo_queue.cli.subcommands.reports.status_view import Layout, overview, retention_warnings, workers_table
 from shampoo_queue.contract.errors import EngineError, Unavailable
 from shampoo_queue.operations.jobs.workers import WORKER_STATUSES, Workers
 from shampoo_queue.operations.reports.stats import Status

@@ -11,7 +11,7 @@ from shampoo_queue.cli import streams, values
 from shampoo_queue.cli.invocation import Group
 from shampoo_queue.cli.output import emit, emit_list
 from shampoo_queue.cli.shared_options import connect
-from shampoo_queue.cli.subcommands.controls import warn_if_unknown
+from shampoo_queue.cli.subcommands.manage.controls import warn_if_unknown
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.operations.manage.controls import MAX_CONCURRENCY, RateScope
 from shampoo_queue.util.durations import parse_duration

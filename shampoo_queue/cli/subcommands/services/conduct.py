@@ -13,7 +13,7 @@ from shampoo_queue.cli import streams, values
 from shampoo_queue.cli.invocation import Command, ExitStatus, current, setting_option
 from shampoo_queue.cli.output import is_interactive
 from shampoo_queue.cli.shared_options import caller_options, connect, export_connection
-from shampoo_queue.cli.subcommands.plan_progress import LiveRows, StepPrinter, show
+from shampoo_queue.cli.subcommands.services.plan_progress import LiveRows, StepPrinter, show
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.conductor.agents import PRESETS, Commands

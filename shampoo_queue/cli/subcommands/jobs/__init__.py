@@ -1,0 +1,1 @@
+"""Commands for jobs, and for the batches and schedules that create them."""

@@ -1,0 +1,1 @@
+"""Commands that keep running: workers, the conductor, the pump and the servers."""
