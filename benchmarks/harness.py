@@ -209,8 +209,13 @@ def format_table(table: Table | str) -> str:
     if isinstance(table, str):
         return table
     columns = list(dict.fromkeys(column for row in table.values() for column in row))
-    lines = [["", *columns], ["---", *["---:"] * len(columns)]]
-    lines += [[label, *(format_number(row.get(column)) for column in columns)] for label, row in table.items()]
+    rows = [[label, *(format_number(row.get(column)) for column in columns)] for label, row in table.items()]
+    return format_cells(columns, rows)
+
+
+def format_cells(columns: list[str], rows: list[list[str]]) -> str:
+    """Lay out an aligned Markdown table. Each row starts with its label."""
+    lines = [["", *columns], ["---", *["---:"] * len(columns)], *rows]
     widths = [max(map(len, cells)) for cells in zip(*lines, strict=True)]
     return "\n".join(f"| {' | '.join(map(str.rjust, line, widths, strict=True))} |" for line in lines)
 

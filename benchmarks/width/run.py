@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import NamedTuple
 
-from benchmarks.harness import BenchmarkError, Options, format_number
+from benchmarks.harness import BenchmarkError, Options, format_cells, format_number
 from benchmarks.width.features import FEATURES, Feature
 from benchmarks.width.meter import GROWTH, Cost, find_excess, measure_call
 from benchmarks.width.site import Site, open_site
@@ -94,9 +94,8 @@ def _format_results(results: Sequence[Result]) -> str:
     cells: dict[tuple[str, str], dict[str, str]] = {}
     for feature, interface, usual, large in results:
         cells.setdefault((feature.name, feature.work), {})[interface] = _format_pair(usual.ms, large.ms)
-    lines = [["feature", "work", *INTERFACES], ["---", "---", *["---:"] * len(INTERFACES)]]
-    lines += [[*label, *(row.get(interface, "-") for interface in INTERFACES)] for label, row in cells.items()]
-    return "\n".join(f"|{'|'.join(line)}|" for line in lines)
+    rows = [[*label, *(row.get(interface, "-") for interface in INTERFACES)] for label, row in cells.items()]
+    return format_cells(["work", *INTERFACES], rows)
 
 
 def _format_pair(usual: float, large: float) -> str:

@@ -70,9 +70,9 @@ def test_width_benchmark_publishes_a_row_for_each_feature(page: Path, monkeypatc
     monkeypatch.setitem(BENCHMARKS, "width", partial(measure_width, features=FEATURES[:2]))
     main(["width", "--server", valkey(), "--scale", "0.002", "--publish"])
     _, results = page.read_text("utf-8").split("<!-- results: width -->")
-    assert "|feature|work|library|command line|HTTP|MCP|dashboard|redis-cli|\n" in results
+    assert "| | work | library | command line | HTTP | MCP | dashboard | redis-cli |\n" in re.sub(" +", " ", results)
     for name in ("job_create", "job_claim"):
-        assert re.search(rf"\|{name}\|constant(\|[\d.,]+→[\d.,]+){{4}}\|-\|-\|\n", results)
+        assert re.search(rf"\| +{name} \| +constant( \| +[\d.,]+→[\d.,]+){{4}}( \| +-){{2}} \|\n", results)
 
 
 @pytest.fixture
