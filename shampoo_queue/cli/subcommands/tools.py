@@ -39,6 +39,8 @@ _FOUND_FIELDS = {
 _SELECTING_TOOLS = ("batch_list", "job_claim", "job_list", "lane_list")
 # The arguments that act as filters in `_SELECTING_TOOLS`.
 _FILTERS = ("batch_id", "kind", "lane_id", "name", "owner", "project", "quorum_id", "state", "status")
+# Keeps a tool's arguments apart from the shared options. Otherwise --principal and --as would set the same value.
+_ARGUMENT_PREFIX = "argument_"
 
 
 @click.command(cls=Command)
@@ -108,15 +110,15 @@ class ToolGroup(Group):
             tool.name,
             callback=partial(_call_tool, tool),
             params=[
-                *(build_option(tool, name) for name in names),
+                *(build_option(tool, name, _ARGUMENT_PREFIX) for name in names),
                 *_call_options(hide_fence=tool.name not in FENCED_TOOLS),
             ],
             help=f"{tool.summary}\n\n{tool.boundaries}\n\n{tool.lifecycle}",
         )
 
 
-def build_option(tool: contract.Tool, name: str) -> click.Option:
-    """Return the option for one of a tool's arguments. Its value is text, for `parse_value`."""
+def build_option(tool: contract.Tool, name: str, prefix: str = "") -> click.Option:
+    """Return the option for a tool's argument. click passes its text, for `parse_value`, as ``prefix + name``."""
     description = _describe_argument(tool, name)
     # `_call_tool` fills in a default project, so describe that default instead of the tool's own.
     if tool.name in CREATORS and name == "project":
@@ -127,7 +129,7 @@ def build_option(tool: contract.Tool, name: str) -> click.Option:
     is_filter = tool.name in _SELECTING_TOOLS and name in _FILTERS
     option_class = FilterOption if is_filter else click.Option
     return option_class(
-        [f"--{name.replace('_', '-')}", name],
+        [f"--{name.replace('_', '-')}", prefix + name],
         metavar=METAVARS.get(non_null_schema(tool, name).get("type", ""), "JSON"),
         help=description,
     )
@@ -166,7 +168,8 @@ def call() -> None:
 def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     invocation = current()
     invocation.calls_tool = True
-    arguments = _collect_arguments(tool, {name: value for name, value in options.items() if value is not None})
+    options = {name.removeprefix(_ARGUMENT_PREFIX): value for name, value in options.items() if value is not None}
+    arguments = _collect_arguments(tool, options)
     fence: Any = None
     if invocation.fence is not None:
         fence = parse_int(invocation.fence)

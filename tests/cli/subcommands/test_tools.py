@@ -118,6 +118,13 @@ def test_lane_lifecycle(cli: Cli) -> None:
     assert cli.run(*call, "lane_set_state", *lane_option, "--state", "open").error == "1 illegal_lane_transition"
 
 
+def test_argument_named_principal_is_not_the_caller(cli: Cli) -> None:
+    quorum_id = cli.queue.shampoo.registry.quorum_open("p")
+    call = ["call", "quorum_set_participant", "--quorum-id", quorum_id]
+    assert cli.done(*call, "--as", "c", "--principal", "w")["changed"]
+    assert not cli.done(*call, "--principal", "w", "--as", "c")["changed"]
+
+
 def test_stdout_holds_only_the_result(cli: Cli) -> None:
     result = cli.run("call", "job_claim", "--as", "w")
     assert (result.status, result.out, result.err) == (0, b'{"claimed": false}\n', "")
