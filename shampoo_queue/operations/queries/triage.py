@@ -4,6 +4,7 @@ Causes are computed when they are read, so workers pay nothing for them.
 """
 
 import math
+import re
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
@@ -200,7 +201,12 @@ def _choose_statuses(status: StatusFilter | None) -> tuple[StatusFilter, ...]:
 
 
 def _contains(text: str | None, part: str | None) -> bool:
-    return (part or "").lower() in (text or "").lower()
+    return not part or _fold(part) in _fold(text or "")
+
+
+def _fold(text: str) -> str:
+    """Fold case and white space, because lists show an error on one line."""
+    return re.sub(r"\s+", " ", text.lower())
 
 
 def _trace_beginning(scope: Scope, group: FailureGroup, oldest: JobInfo) -> Operation[None]:

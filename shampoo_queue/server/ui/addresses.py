@@ -1,15 +1,16 @@
 """The query parameters that several pages share: filters, the time window and paging."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.text import encode_id, parse_id_prefix, trim_pasted
 from shampoo_queue.operations import plans
-from shampoo_queue.operations.queries import short_ids
+from shampoo_queue.operations.queries import records, short_ids
 from shampoo_queue.operations.reports import rates
-from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.server.ui.rendering import Page
+from shampoo_queue.server.ui.untrusted import restore_invisible
 
 PAGE_SIZE = 50
 JOB_FILTERS = (
@@ -26,6 +27,7 @@ JOB_FILTERS = (
     "cause",
     "error",
 )
+_NAME_FILTERS = ("kind", "project", "group", "owner", "holder")
 
 
 def read_window(page: Page) -> rates.Window:
@@ -45,11 +47,12 @@ async def _interpret(page: Page, name: str, text: str) -> str:
     if name in ("lane", "batch", "quorum_id") and prefix and encode_id(prefix) != prefix:
         return await complete_id(page, name, prefix) or prefix
     trimmed = trim_pasted(text).removesuffix("…")
-    if trimmed != text and name in ("kind", "project"):  # such a name may really end in a space
-        counts = await page.shared.run(count_jobs)
-        if text in {row["kind"] for row in counts.kinds} | {row["project"] for row in counts.projects}:
-            return text
-    return trimmed
+    if trimmed != text and name in _NAME_FILTERS:  # such a name may really end in a space
+        exact: dict[str, Any] = {name: text}
+        with suppress(InvalidArgument):
+            if (await page.user.run(records.list_jobs, limit=1, brief=True, **exact)).entries:
+                return text
+    return restore_invisible(trimmed)
 
 
 async def complete_id(page: Page, name: str, prefix: str) -> str | None:

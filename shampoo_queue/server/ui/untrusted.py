@@ -34,6 +34,7 @@ _MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
 # Matches one JSON token: a string, an empty object or array, a punctuation mark, or a number, boolean or null.
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[{}\[\],:]|[^\s{}\[\],:]+')
 _MAX_INDENT = 20
+_CODE_POINT = re.compile(r"‹U\+(?!D[89A-F]..›)((?:10|[0-9A-F])?[0-9A-F]{4})›")  # any but a surrogate
 _CODE_SPAN = re.compile("``?([^`]+)``?")
 _DIFF_STYLES = {"diff --git ": "file", "+": "added", "-": "removed", "@@": "hunk"}
 
@@ -116,6 +117,11 @@ def _reveal_run(harmless: re.Pattern[str], run: re.Match[str]) -> str:
         else:
             result.append(f"‹U+{ord(character):04X}›")
     return "".join(result)
+
+
+def restore_invisible(text: str) -> str:
+    """Return text that was copied from a page, with the characters whose code points the page shows."""
+    return _CODE_POINT.sub(lambda match: chr(int(match[1], 16)), text)
 
 
 def format_inline_code(text: str) -> Markup:

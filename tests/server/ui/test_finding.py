@@ -121,6 +121,19 @@ def test_kind_that_ends_in_a_space_is_not_taken_for_another(ada: Browser, boss: 
     assert list_job_ids(ada, "/ui/jobs?kind=k+") == {job_id}
 
 
+def test_link_to_a_group_that_ends_in_a_space_lists_no_other(ada: Browser, boss: Client) -> None:
+    _other, job_id = (boss.enqueue(kind="k", project="p", group=group).job_id for group in ("acme", "acme "))
+    assert list_job_ids(ada, find_link(ada, f"/ui/jobs/{job_id}", "acme")) == {job_id}
+
+
+def test_text_is_found_as_a_page_shows_it(ada: Browser, boss: Client) -> None:
+    boss.enqueue(kind="k", project="p", payload='{"price":"10\u00a0EUR"}')
+    job_id = boss.fail(boss.job_claim(), reason="1 validation error\nemail is missing").job_id
+    for shown in ("10‹U+00A0›EUR", "validation error email is"):
+        assert shown in check_page(ada.get(f"/ui/jobs/{job_id}")).text
+        assert list_job_ids(ada, f"/ui/jobs?{urlencode({'search': shown})}") == {job_id}
+
+
 def test_short_ids_that_pages_show_are_found(queue: Queue, ada: Browser, boss: Client, sign_in: SignIn) -> None:
     batch_id, job_ids = fill(boss, 1)
     quorum_id = queue.shampoo.registry.quorum_open("p")

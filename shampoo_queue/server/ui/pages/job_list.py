@@ -94,7 +94,8 @@ async def _search_kinds_and_errors(page: Page, filters: Mapping[str, str]) -> di
     scope = {name: filters[name] for name in ("kind", "project", "untagged", "batch") if name in filters}
     failures = await page.shared.run(triage.group_failures, error=text, **to_arguments(scope))
     kinds = sorted(row["kind"] for row in counts.kinds if text in row["kind"].lower())
-    jobs = [job for group in failures.groups for job in group.jobs if text in (job.last_error or "").lower()]
+    where = triage.JobFilter(error=text)
+    jobs = [job for group in failures.groups for job in group.jobs if where.matches_error(job)]
     jobs.sort(key=lambda job: -job.last_event)
     error_filters = {name: value for name, value in filters.items() if name not in ("search", "status")}
     return {
