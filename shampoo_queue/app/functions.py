@@ -182,11 +182,17 @@ class JobFunction[**P, T, R]:
         return {"kind": self.kind, "payload": self._codec.encode_arguments(args, kwargs), **self._options}
 
     def _add(self, transaction: Transaction, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
+        for parent in self._pending_parents:
+            if parent.may_be_undone:
+                parent.info()  # raises `JobNotFound` now, because after the commit the row would stay for good
         with self._connection.transactions.shipping(self._following, jobs) as shipment:
             transaction.add(shipment)
         return self._to_pending_handles(shipment)
 
     async def _aadd(self, transaction: Transaction, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
+        for parent in self._pending_parents:
+            if parent.may_be_undone:
+                await parent.ainfo()
         with self._connection.transactions.shipping(self._following, jobs) as shipment:
             await transaction.aadd(shipment)
         return self._to_pending_handles(shipment)

@@ -34,6 +34,11 @@ class PendingHandle[R](JobHandle[R]):
         """The job's ID. If this process finds the job to be a duplicate, it becomes that of the existing job."""
         return self._shipment.duplicates.get(self._own_id, self._own_id)
 
+    @property
+    def may_be_undone(self) -> bool:
+        """Whether its transaction has ended, and is not known to have committed."""
+        return self._shipment.is_open() is False and not self._shipment.is_committed
+
     def __eq__(self, other: object) -> bool:
         return isinstance(other, JobHandle) and self.job_id == other.job_id
 

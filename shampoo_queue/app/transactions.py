@@ -67,7 +67,7 @@ class _Connection(Protocol):
 
 
 class _Filled(NamedTuple):
-    """The oldest shipment of a batch whose transaction may be open. A rollback that undoes it undoes the later ones."""
+    """The oldest shipment of a batch in one transaction. A rollback that undoes it undoes the later ones."""
 
     shipment: Shipment
     session: ref[Any] | None
@@ -95,7 +95,7 @@ class Transactions:
             self._sql_store = _import_adapter("shampoo_queue.sqlalchemy.store").SqlStore(engine)
         # By store, profile and process ID, because a fork copies no thread.
         self._outboxes: dict[tuple[Store, str | None, int], tuple[Outbox, _Connection]] = {}
-        self._filled: LRUCache[str, _Filled] = LRUCache(MAX_REMEMBERED_BATCHES)
+        self._filled: LRUCache[str, list[_Filled]] = LRUCache(MAX_REMEMBERED_BATCHES)
         self._filled_lock = threading.Lock()
 
     def find(self, following: Following) -> Transaction | None:
@@ -149,14 +149,14 @@ class Transactions:
         note_shipment(shipment, batch_ids)
         for batch_id in batch_ids:
             with self._filled_lock:
-                filled = self._filled.get(batch_id)
-                if not filled:  # forget the batches that need nothing more, because a shipment can be large
-                    for other in [other for other, each in self._filled.items() if each.shipment.is_sent]:
-                        del self._filled[other]
-                if not (filled and filled.shipment.is_open()):
-                    self._filled[batch_id] = _Filled(
-                        shipment, None if following.session is None else ref(following.session)
-                    )
+                if batch_id not in self._filled:  # forget the batches that need nothing more: a shipment can be large
+                    for other, filled in list(self._filled.items()):
+                        if all(each.shipment.is_sent for each in filled):
+                            del self._filled[other]
+                filled = [each for each in self._filled.get(batch_id, ()) if each.shipment.is_open()]
+                if all(each.shipment.writer_id != shipment.writer_id for each in filled):
+                    filled.append(_Filled(shipment, None if following.session is None else ref(following.session)))
+                self._filled[batch_id] = filled
 
     def _ship(self, following: Following, jobs: Sequence[PendingJob]) -> Shipment:
         store = self._sql_store if following.session is not None else _find_django_store()
@@ -203,10 +203,15 @@ class Transactions:
             raise InvalidArgument("the batch's jobs are sent when their transaction commits: wait for it after that")
 
     def _find_filled(self, batch_id: str) -> _Filled | None:
+        """Return a batch's open transaction, or else its latest. Raises `InvalidArgument` if several are open."""
         if not self._filled:
             return None
         with self._filled_lock:
-            return self._filled.get(batch_id)
+            filled = self._filled.get(batch_id, [])
+        unfinished = [each for each in filled if each.shipment.is_open()]
+        if len(unfinished) > 1:
+            raise InvalidArgument("the batch has jobs in several open transactions: commit them first")
+        return next(iter(unfinished or filled[-1:]), None)
 
     def list_outboxes(self, profile: str | None = None) -> list[Outbox]:
         """Return this process's outboxes. ``profile`` is for a worker that serves several, and else the job's."""

@@ -1,5 +1,6 @@
 """Let jobs follow the open transactions of all of a site's databases."""
 
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import cache, partial
@@ -41,6 +42,7 @@ class DjangoTransaction:
             ConfigurationError: Autocommit is off, and a database has no outbox.
         """
         outbox = shipment.outbox
+        shipment.writer_id = threading.get_ident()
         databases = [alias for alias in self._hooks if alias not in find_layout().replicas]
         saved = _save(outbox, shipment, databases) if outbox else []
         # Django calls nothing at a `commit()` with autocommit off, so the sweeps send such jobs.

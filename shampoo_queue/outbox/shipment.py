@@ -22,6 +22,7 @@ class Shipment:
     Attributes:
         duplicates: Those of the jobs that this process found to be duplicates.
         is_open: Returns whether the transaction is still open, or None if nothing can tell. The adapter sets it.
+        writer_id: Tells apart the transactions that are open at the same time. The adapter sets it.
         is_saved: Whether the transaction has their rows. The adapter sets it.
         is_committed: Whether the transaction is known to have committed. The adapter sets it.
         is_sent: Whether the queue is known to have them all.
@@ -33,6 +34,7 @@ class Shipment:
         self.outbox = outbox
         self.duplicates = Duplicates()
         self.is_open: Callable[[], bool | None] = lambda: False
+        self.writer_id = 0
         self.is_saved = False
         self.is_committed = False
         self.is_sent = False

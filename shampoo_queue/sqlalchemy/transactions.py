@@ -118,6 +118,7 @@ class _Waiting:
         self._shipments.setdefault(id(transaction), []).append(shipment)
         if shipment.outbox and connection:
             self._engines[shipment.outbox] = connection.engine, ref(connection)
+        shipment.writer_id = id(self)
         alive = ref(self)
         shipment.is_open = lambda: alive() is not None
 

@@ -109,6 +109,18 @@ def test_batch_closes_after_its_jobs(app: App, ship: Any) -> None:
     assert (batch.info().status, batch.info().total) == ("running", 2)
 
 
+@pytest.mark.usefixtures("_with_and_without_our_app")
+def test_job_cannot_follow_one_that_was_rolled_back(site: Site, ship: Any) -> None:
+    with transaction.atomic():
+        kept = ship.enqueue(1)
+        with transaction.atomic():
+            undone = ship.enqueue(2)
+            transaction.set_rollback(True)
+        with pytest.raises(JobNotFound, match="has not committed"):
+            ship.options(after=[kept, undone]).enqueue(3)
+    assert list_job_ids(site) == {kept.job_id}
+
+
 def test_worker_sends_what_a_crash_left(app: App, ship: Any) -> None:
     with app.batch("b") as batch, commit_without_sending():
         handle = ship.options(batch=batch).enqueue(1)

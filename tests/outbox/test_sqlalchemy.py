@@ -322,6 +322,24 @@ def test_batch_closes_only_after_its_jobs_were_sent(
     assert (batch.info().status, batch.info().total, read_rows(database)) == ("running", 2, [])
 
 
+@pytest.mark.parametrize("is_first_committed", [False, True])
+def test_batch_closes_only_after_each_session_that_fills_it(
+    shop: Shop, database: sa.Engine, is_first_committed: bool
+) -> None:
+    with shop.app.testing(), Session(database) as first, Session(database) as second:
+        batch = shop.app.batch("b")
+        for session in (first, second, first):
+            shop.ship.options(session=session, batch=batch).enqueue(1)
+        if not is_first_committed:
+            with pytest.raises(InvalidArgument, match="several open transactions"):
+                batch.close()
+        first.commit()
+        if is_first_committed:
+            batch.close()
+        second.commit()
+        assert batch.close().total == 3
+
+
 @pytest.mark.parametrize("is_left", [False, True])
 def test_job_that_fills_a_batch_in_transactions_is_safe_to_repeat(
     open_shop: Callable[..., Shop], database: sa.Engine, queue: Queue, is_left: bool
@@ -428,6 +446,20 @@ def test_job_outside_a_transaction_can_follow_one_that_is_still_a_row(shop: Shop
         child = shop.ship.options(after=[first]).enqueue(3)
         other = asyncio.run(shop.ship.options(after_any=[second]).aenqueue(4))
     assert (child.info().blocked_by, other.info().blocked_by) == ([first.job_id], [second.job_id])
+
+
+def test_job_cannot_follow_one_that_was_rolled_back(shop: Shop, database: sa.Engine) -> None:
+    with Session(database) as session, session.begin():
+        ship = shop.ship.options(session=session)
+        kept = ship.enqueue(1)
+        with session.begin_nested() as savepoint:
+            undone = ship.enqueue(2)
+            savepoint.rollback()
+        with pytest.raises(JobNotFound, match="has not committed"):
+            ship.options(after=[kept, undone]).enqueue(3)
+        with pytest.raises(JobNotFound, match="has not committed"):
+            asyncio.run(ship.options(after_any=[undone]).aenqueue(4))
+    assert (shop.list_job_ids(), read_rows(database)) == ({kept.job_id}, [])
 
 
 def test_session_overrides_an_earlier_on_commit(shop: Shop, database: sa.Engine) -> None:
