@@ -11,6 +11,9 @@ local function is_number(token)
   if not whole or whole:find('^0%d') then
     return false
   end
+  if rest == '' then
+    return math.abs(tonumber(token)) < 2 ^ 63 -- job_load would round a larger integer
+  end
   rest = rest:gsub('^%.%d+', ''):gsub('^[eE][+-]?%d+', '')
   return rest == '' and math.abs(tonumber(token)) < math.huge
 end

@@ -1,6 +1,5 @@
 -- Shows the causes that keep a job waiting (see causes.lua), and the redis-cli commands that lift them.
 local Calls = require('cli.calls')
-local Context = require('lib.context')
 
 local show = Calls.show
 -- By the type of a cause: the command, which takes the cause's subject as its last argument.
@@ -10,6 +9,7 @@ local BY_CAUSE = {
   limit = 'remove_limit',
   rate = 'remove_rate',
   group_delay = 'run_now',
+  group_stopping = 'run_now',
   kind_pause = 'resume',
   project_pause = 'resume_project',
   principal_pause = 'resume_principal',
@@ -31,7 +31,7 @@ local function quote(argument)
 end
 
 local function show_command(ctx, label, name, ...)
-  local words = { 'FCALL', 'shampoo_' .. name, '1', Context.profile_name(ctx) }
+  local words = { 'FCALL', 'shampoo_' .. name, '1', quote(ctx.given_key) }
   for _, argument in ipairs({ ... }) do
     words[#words + 1] = quote(argument)
   end
@@ -53,7 +53,9 @@ function Remedies.show(ctx, job, reasons, causes)
   for _, reason in ipairs(reasons) do
     if reason == 'profile_paused' then
       show_command(ctx, 'to lift it', 'resume_profile')
-    elseif BY_REASON[reason] and not job.waiting_for then
+    elseif reason == 'delayed' and job.waiting_for then
+      show_command(ctx, 'to lift it', 'send', job.id, job.waiting_for, 'JSON')
+    elseif BY_REASON[reason] then
       show_command(ctx, 'to lift it', BY_REASON[reason], job.id)
     end
   end

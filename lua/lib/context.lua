@@ -90,6 +90,7 @@
 --   is_too_late           the call was resent so late that it may only return jobs that exist
 -- commands.lua
 --   lines                 the output of a redis-cli command
+--   given_key             the key with which that command was called
 -- oldest.lua
 --   entries_read          how many index entries the search for the oldest jobs has read
 local Clock = require('lib.clock')

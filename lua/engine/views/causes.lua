@@ -5,7 +5,9 @@ local Batches = require('engine.store.batches')
 local Controls = require('engine.scheduling.controls')
 local Dependencies = require('engine.store.dependencies')
 local Fleet = require('engine.views.fleet')
+local Groups = require('engine.scheduling.groups')
 local RateLimits = require('engine.scheduling.rate_limits')
+local Stopping = require('engine.store.stopping')
 local Views = require('engine.views.views')
 local int = require('lib.codec').int
 
@@ -22,13 +24,16 @@ end
 local function describe_parent(ctx, parent_id)
   local job = Views.job(ctx, parent_id)
   if job then
-    return 'parent_job', 'job ' .. parent_id .. ' (' .. (job.kind or '?') .. '), whose status is ' .. job.status
+    local status = Stopping.ends_at(ctx, parent_id) and 'which is still stopping' or 'whose status is ' .. job.status
+    return 'parent_job', 'job ' .. parent_id .. ' (' .. (job.kind or '?') .. '), ' .. status
   end
   local batch = Batches.get_visible(ctx, parent_id)
   if not batch then
     return 'parent_missing', parent_id .. ', which has been deleted'
   end
-  local counts = int(Batches.count_pending(ctx, batch)) .. ' pending and ' .. int(Batches.count_failed(ctx, batch))
+  local stopping = Batches.count_stopping(ctx, batch)
+  local pending, failed = Batches.count_pending(ctx, batch) + stopping, Batches.count_failed(ctx, batch) - stopping
+  local counts = int(pending) .. ' pending and ' .. int(failed)
   local status = batch.status == 'open' and 'has not been closed' or 'has the status ' .. batch.status
   local text = 'batch ' .. parent_id .. ' (' .. (batch.name or '') .. '), which ' .. status .. ', with ' .. counts
   return batch.status == 'open' and 'open_batch' or 'parent_batch', text .. ' failed'
@@ -43,7 +48,16 @@ function finders.blocked(ctx, job, add)
   end
 end
 
+local function find_stop(ctx, job, add)
+  if Stopping.ends_at(ctx, job.id) then
+    add('stopping', job.id, 'its cancelled run has not stopped yet, so another run could work beside it')
+  end
+end
+
+finders.delayed = find_stop
+
 function finders.terminal(ctx, job, add)
+  find_stop(ctx, job, add)
   local parent_id = job.state == 'failed' and Dependencies.failed_parent(ctx, job)
   if parent_id then
     add('parent_failed', job.id, 'it needs ' .. select(2, describe_parent(ctx, parent_id)))
@@ -63,8 +77,16 @@ function finders.rate_limited(ctx, job, add)
   end
 end
 
-function finders.group_full(_, job, add)
-  add('group', job.group, 'all slots of group ' .. job.group .. ' are in use')
+function finders.group_full(ctx, job, add)
+  if Groups.has_stopping(ctx, job.project, job.group) then
+    add(
+      'group_stopping',
+      job.id,
+      'a cancelled job of group ' .. job.group .. ' has not stopped yet, and keeps its slot'
+    )
+  else
+    add('group', job.group, 'all slots of group ' .. job.group .. ' are in use')
+  end
 end
 
 function finders.group_delayed(_, job, add)

@@ -201,7 +201,9 @@ def _explain_job(scope: Scope, job_id: str, role: str) -> Operation[JobExplanati
     if "group_delayed" in other_reasons:
         message += " " + JOB_REASONS["group_delayed"]
     is_deferred = reply.last_event == b"job.deferred"
-    if job.waiting_for and reason == "delayed":
+    if job.stopping_until and reason in ("terminal", "delayed"):
+        message = "The job is still stopping. That ends when its holder reports the stop, or its lease runs out."
+    elif job.waiting_for and reason == "delayed":
         message = f"The job waits for the message {job.waiting_for!r}. Send it with `shampoo job send`."
     elif reason in ("delayed", "group_delayed") and is_deferred and job.last_error:
         # Quote the deferral's text with repr. A worker wrote that text, so it may contain control characters.

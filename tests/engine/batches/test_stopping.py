@@ -115,3 +115,18 @@ def test_message_does_not_start_a_retry_before_the_stop(client: Client, stop: St
     assert not run(client)
     stop(claim)
     assert run(client).job_id == job_id
+
+
+@pytest.mark.usefixtures("clock")
+def test_explain_names_the_stop_that_a_job_waits_for(queue: Queue, client: Client) -> None:
+    batch_id, (job_id,) = fill(client, 1)
+    clean_up = follow(client, after_any=[batch_id, job_id])
+    run(client)
+    client.batch_cancel(batch_id)
+    explain = queue.shampoo.ops.explain
+    assert "still stopping" in explain(job_id).message
+    assert "has not stopped" in explain(job_id).causes[0]
+    batch_cause, job_cause = sorted(explain(clean_up).causes)
+    assert batch_cause.endswith("with 1 pending and 0 failed") and job_cause.endswith("which is still stopping")
+    client.retry(job_id)
+    assert "has not stopped" in explain(job_id).causes[0]
