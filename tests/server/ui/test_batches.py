@@ -3,6 +3,7 @@
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from html import unescape
 from threading import Event
 
 import pytest
@@ -121,11 +122,33 @@ def test_cancellation_shows_what_is_stopping_and_can_be_undone(ada: Browser, cli
     batch_id, (running, _) = fill(client, 2)
     client.job_claim()
     path = f"/ui/batches/{batch_id}"
-    assert "1 job still stopping" in check_page(ada.send(ada.find_form(path, "Cancel batch"))).text
+    text = check_page(ada.send(ada.find_form(path, "Cancel batch"))).text
+    assert "1 job still stopping" in text and "No job is pending" not in text
     text = check_page(ada.get(f"/ui/jobs/{running}")).text
     assert "This job is stopping" in text and "A retry could run beside it" not in text
     ada.send(ada.find_form(find_link(ada, path, "Undo the cancellation"), "Retry 2 jobs"))
     assert (counts(client, batch_id), client.batch(batch_id).cancelled) == (("running", 2, 0, 0), False)
+
+
+def test_report_of_a_cancellation_goes_once_it_is_undone(queue: Queue, ada: Browser, client: Client) -> None:
+    batch_id, (job_id,) = fill(client, 1)
+    claim = client.job_claim()
+    page = ada.send(ada.find_form(f"/ui/batches/{batch_id}", "Cancel batch"))
+    (refresh,) = re.findall('data-live="([^"]+)"', page.text)
+    client.fail(claim)
+    queue.shampoo.ops.retry(job_id)
+    assert not re.search("Batch cancelled|still stopping", ada.get(unescape(refresh)).text)
+
+
+def test_page_counts_the_jobs_that_a_cancellation_has_yet_to_reach(
+    ada: Browser, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(batches, "_CANCEL_SECONDS", 0)
+    batch_id, _ = fill(client, 150)
+    page = ada.send(ada.find_form(f"/ui/batches/{batch_id}", "Cancel batch"))
+    assert "the remaining 50 jobs, and starts none of them" in page.text
+    client.batch_cancel(batch_id)
+    assert "the remaining" not in ada.get(str(page.url)).text
 
 
 def test_retry_says_why_the_batch_cannot_complete(queue: Queue, clock: Clock, ada: Browser, client: Client) -> None:
@@ -153,6 +176,22 @@ def test_closing_says_what_becomes_of_the_dependents(
     assert re.findall("wait for it run|It will fail", check_page(ada.get(path)).text) == [promise]
     ada.send(ada.find_form(path, "Close batch"))
     assert statuses(client, report) == [status]
+
+
+@pytest.mark.parametrize("failure", ["stopping", "holder of a key"])
+def test_closing_foresees_a_failure_that_is_not_counted_as_failed(
+    queue: Queue, ada: Browser, client: Client, failure: str
+) -> None:
+    batch_id, _ = fill(client, 0, close=False)
+    if failure == "stopping":
+        client.enqueue(kind="k", batch_id=batch_id)
+        queue.shampoo.ops.cancel(client.job_claim().job_id, "by hand")
+    else:
+        client.enqueue(kind="k", project="p", unique_key="u")
+        client.enqueue(kind="k", batch_id=batch_id, unique_key="u")
+        finish(client, "failed")
+    text = check_page(ada.get(f"/ui/batches/{batch_id}")).text
+    assert re.findall("wait for it run|It will fail", text) == ["It will fail"]
 
 
 def test_cancellation_is_undone_from_the_page_of_its_batch(ada: Browser, client: Client) -> None:
@@ -201,7 +240,7 @@ def test_large_batch_is_cancelled_beside_busy_workers(unaudited: Queue, monkeypa
             wait_until(lambda: len(started) > 50, "the workers are busy")
             response = ada.client.post(form.action, data=form.values)
             is_cancelled.set()
-            assert "starts none of them" in ada.follow(response).text
+            assert read_flash(ada.follow(response)) == "Batch cancelled."
             wait_until(lambda: boss.batch(batch_id).ended and boss.job(behind).status == "completed", "it ends", 90)
         finally:
             is_over.set()

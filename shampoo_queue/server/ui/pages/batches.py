@@ -17,7 +17,6 @@ from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.addresses import PAGE_SIZE, read_typed_filters
-from shampoo_queue.server.ui.filters import format_job_count
 from shampoo_queue.server.ui.forms import Form, refuse_outdated
 from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.rendering import Page
@@ -78,6 +77,8 @@ async def show_batch(page: Page, batch_id: str) -> Response:
         snippets=await page.user.run(read_snippets, [*pending.entries, *dependents.entries]),
         dependents=dependents,
         retrying=await page.shared.run(_count_retrying, batch_id) if batch.pending else (0, False),
+        failures=batch.failed + batch.stopping + batch.skipped_failed,
+        can_retry=batch.failed + batch.stopping > batch.deleted_failures,
         can_operate=await choices.can_operate(page.user),
     )
 
@@ -112,13 +113,7 @@ async def update_batch(page: Page, form: Form, batch_id: str, action: str) -> Ou
     batch = await page.user.execute(batches.cancel_some(operator, batch_id))
     while batch.clearing and clock.now() < deadline:
         batch = await page.user.execute(batches.cancel_some(operator, batch_id, resume=True))
-    details = []
-    if batch.clearing:
-        remaining = format_job_count(batch.pending - batch.stopping)
-        details.append(f"The queue is cancelling the remaining {remaining}, and starts none of them.")
-    if batch.stopping:
-        details.append(f"{format_job_count(batch.stopping)} still stopping.")
-    return Outcome("Batch cancelled.", details)
+    return Outcome("Batch cancelled.")
 
 
 async def is_batch(user: RequestContext, text: str) -> bool:
