@@ -9,6 +9,7 @@ import shlex
 import subprocess
 import sys
 import urllib.request
+from contextlib import closing
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import module_from_spec
 from itertools import pairwise
@@ -145,8 +146,12 @@ def test_job_for_another_language_stays_queued(queue: Queue, monkeypatch: pytest
     module = import_example("example", f"{declaration}\napp = App()\n@app.job\ndef own(): ...", monkeypatch)
     module.app.run(burst=True)
     module.app.close()
-    module.node.close()
-    assert client.job_claim(kind="greet").payload == '{"name":"Ada"}'
+    with closing(module.node):
+        claim = client.job_claim(kind="greet")
+        assert claim.payload == '{"name":"Ada"}'
+        # The result of examples/worker.mjs must fit the declaration.
+        client.complete(claim, result={"greeting": "Hello, Ada"})
+        assert module.greet.handle(claim.job_id).result(timeout=10) == {"greeting": "Hello, Ada"}
 
 
 def test_dashboard_guide_issues_a_token(queue: Queue) -> None:
