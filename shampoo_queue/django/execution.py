@@ -199,6 +199,8 @@ def run_task(job: Job) -> Result:
     except Defer, Fail, Release, Lost, Suspended:
         raise
     except BaseException as error:
+        if job._lease_handle.async_calls.is_leaving:  # noqa: SLF001 - a cancellation or a group stands for `Suspended`
+            raise Suspended from error
         options = backend.config.for_task(result.task.module_path)
         attempts = min(options.get("max_attempts", 1), job.max_attempts)
         if job.attempts < attempts and _build_filter(options).allows(type(error)):

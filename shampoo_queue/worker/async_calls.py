@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from concurrent.futures import Future, InvalidStateError
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
+from typing import Any
 
 from shampoo_queue.worker.values import Suspended, ValueChannel
 
@@ -13,12 +14,16 @@ _enclosing_calls: ContextVar[tuple[Future[None], ...]] = ContextVar("enclosing_c
 
 
 class AsyncCalls:
-    """One run's unfinished calls of `Job.asave`, `Job.astep` and `Job.areceive`, on any event loop."""
+    """One run's unfinished calls of `Job.asave`, `Job.astep` and `Job.areceive`, on any event loop.
+
+    Attributes:
+        is_leaving: Whether one of them has been suspended.
+    """
 
     def __init__(self, channel: ValueChannel) -> None:
         self._channel = channel
         self._unfinished: set[Future[None]] = set()
-        self._is_leaving = False
+        self.is_leaving = False
 
     @asynccontextmanager
     async def track(self) -> AsyncIterator[None]:
@@ -49,10 +54,20 @@ class AsyncCalls:
 
         Its `Suspended` might never be raised in the handler: ``gather(return_exceptions=True)`` makes a result of it.
         """
-        is_first, self._is_leaving = not self._is_leaving, True
+        is_first, self.is_leaving = not self.is_leaving, True
         task = self._channel.find_task()
-        if task is None or task is asyncio.current_task() or task.get_loop() is not asyncio.get_running_loop():
+        if task is None or task.get_loop() is not asyncio.get_running_loop():
+            task = _find_outermost_task()
+        if task is None or task is asyncio.current_task():
             return
         if is_first and not task.cancelling():  # a second cancellation would interrupt the handler's clean-up
             task.cancel()
         raise asyncio.CancelledError
+
+
+def _find_outermost_task() -> asyncio.Task[Any] | None:
+    """Return the task that stands for the handler on a loop of its own, as in `asyncio.run` or an async Django task."""
+    graph = asyncio.capture_call_graph(limit=0)
+    while graph and graph.awaited_by:
+        graph = graph.awaited_by[0]
+    return graph.future if graph and isinstance(graph.future, asyncio.Task) else None

@@ -1,8 +1,10 @@
 """A task that runs a step and waits for a message."""
 
+import asyncio
 from typing import Any
 
 import pytest
+from asgiref.sync import async_to_sync
 
 from shampoo_queue import current_job
 from tests.django.helpers import Site
@@ -24,3 +26,16 @@ def test_task_waits_for_a_message_with_its_only_attempt(site: Site, monkeypatch:
     site.work()
     result.refresh()
     assert (result.return_value, quotes) == ({"by": "ada"}, ["order"])
+
+
+def test_async_code_does_not_go_on_without_its_message(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    paid: list[object] = []
+
+    async def refund(_order: str) -> None:
+        paid.append(await asyncio.gather(current_job().areceive("approval"), return_exceptions=True))
+
+    monkeypatch.setattr("tests.worker.reactions.react", async_to_sync(refund))
+    result = site.tasks.react.enqueue("order")
+    site.work()
+    result.refresh()
+    assert (result.status, result.errors, paid) == ("READY", [], [])

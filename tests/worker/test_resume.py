@@ -142,6 +142,21 @@ def test_wait_in_a_task_leaves_the_handler_after_its_clean_up(
     assert (reached, harness.delay_seconds(job_id) <= 60) == (["clean-up"], True)
 
 
+@pytest.mark.parametrize("join", [asyncio.gather, partial(asyncio.gather, return_exceptions=True), run_in_group])
+def test_wait_in_a_task_leaves_a_loop_that_the_handler_runs(
+    harness: Harness, join: Callable[..., Awaitable[Any]]
+) -> None:
+    reached: list[str] = []
+
+    async def pay(job: Job) -> None:
+        await join(asyncio.sleep(0), join(job.areceive("legal"), job.areceive("security")))
+        reached.append("payment")
+
+    job_id = harness.create()
+    assert harness.burst(make_worker(lambda job: asyncio.run(pay(job)))).deferred == 1
+    assert (reached, harness.job(job_id).status) == ([], "delayed")
+
+
 def test_async_save_stores_the_value_as_it_was_at_the_call(harness: Harness) -> None:
     async def handle(job: Job) -> Any:
         busy = ThreadPoolExecutor(1)
