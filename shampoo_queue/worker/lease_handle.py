@@ -23,6 +23,7 @@ from shampoo_queue.worker.state.shutdown import Shutdown
 from shampoo_queue.worker.values import Suspended
 
 RETRY_SECONDS = 0.5  # the pause before a call for a job's values is repeated in an outage
+REFUSAL_RETRIES = 20  # how often it is repeated if a proxy refuses it, which may be a passing fault
 
 # Guards the creation of a job's `LogBuffer`. All jobs share this lock, which saves creating one for each job.
 _first_log_lock = threading.Lock()
@@ -104,6 +105,7 @@ class WorkerLeaseHandle(ClaimHandle):
         """Outlast an outage for as long as the lease does, so that it does not make a finished step run again."""
         lease, client = self._lease, self._client
         resend = None
+        refusals = 0
         while True:
             try:
                 return cast(
@@ -111,7 +113,10 @@ class WorkerLeaseHandle(ClaimHandle):
                 )
             except NotDurable as error:  # the primary has applied the call, as for an outcome
                 return cast(T, error.result)
-            except Unavailable as error:
+            except (Unavailable, RequestRejected) as error:
+                refusals += isinstance(error, RequestRejected)
+                if refusals > REFUSAL_RETRIES:
+                    raise
                 resend = partial(client.resend, error) if error.resend else None
             except CLAIM_ERRORS as error:
                 self._lose(lease.explain_rejection(error, now()))
