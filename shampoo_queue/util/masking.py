@@ -52,7 +52,9 @@ _IDENTIFYING_WORDS = (
 )
 _NOT_IDENTIFYING = "".join(f"(?<!{word})" for word in _IDENTIFYING_WORDS.split())
 _NAME = rf"{_FIELD}|(?-i:(?=_KEY){_NOT_IDENTIFYING}_KEY)"
-_SECRET_VARIABLE = rf"(?i)(?:{_NAME}|_(?:pass|auth|pat)|secret_key_base)(?:_?[0-9]+)?$"
+# Words that tell a secret's copies apart. After any other word, as in TOKEN_URL, the value is seldom the secret itself.
+_VARIANT = "v?[0-9]+|prod|production|live|staging|dev|test|sandbox|old|new|previous|next|fallbacks?|b64|base64"
+_SECRET_VARIABLE = rf"(?i)(?:{_NAME}|_(?:pass|auth|pat)|secret_key_base)s?[0-9]*+(?:_(?:{_VARIANT}))*$"
 _HINTS = re.compile(rf"""(?=[acpst-])(?:{_FIELD})\\*+["']?\s*+[:=,]|bearer """)
 # Names that are secret only in a URL's query. A short `code` is a country or a status, and not one of OAuth.
 _SECRET_PARAMETER = rf"""(?ix)

@@ -173,7 +173,11 @@ def test_unfinished_line_is_passed_on_at_once(text: str, monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize(
-    "name", ["STRIPE_KEY", "GITHUB_TOKEN", "PGPASSWORD", "SMTP_PASS", "client_secret", "API_KEY_2"]
+    "name",
+    [
+        *("STRIPE_KEY", "GITHUB_TOKEN", "PGPASSWORD", "SMTP_PASS", "client_secret", "API_KEY_2"),
+        *("API_KEYS", "API_KEY_PROD", "STRIPE_SECRET_LIVE", "DB_PASSWORD_OLD", "SIGNING_KEY_V2_B64"),
+    ],
 )
 def test_secret_of_the_environment_is_masked_by_its_value(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(name, 'hunter/"twoh\n')
@@ -189,7 +193,13 @@ def test_key_of_several_lines_is_masked_line_by_line(monkeypatch: pytest.MonkeyP
 
 @pytest.mark.parametrize(
     ("name", "value"),
-    [("PGPASSWORD", "elevenchars"), ("CACHE_KEY", "customer-list"), ("TOKEN_FILE", "/run/credential")],
+    [
+        ("PGPASSWORD", "elevenchars"),
+        ("CACHE_KEY", "customer-list"),
+        ("CACHE_KEY_PROD", "customer-list"),
+        ("TOKEN_FILE", "/run/credential"),
+        ("TOKEN_URL_PROD", "https://login.example"),
+    ],
 )
 def test_short_or_public_variable_is_not_masked(name: str, value: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(name, value)
