@@ -57,6 +57,16 @@ class Card:
     last_note: dict[str, Any] | None
     running: RunningJob | None
 
+    def has_last_note(self, *names: str) -> bool:
+        """Return whether its newest note is one that a conductor writes under one of these names."""
+        return self.last_note is not None and self.last_note["key"].startswith(tuple(f"{name}:" for name in names))
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether its newest note says that its task is stuck."""
+        note = self.last_note
+        return bool(note and self.has_last_note("status") and note["text"].startswith(plans.Status("stuck").encode()))
+
 
 @dataclass(frozen=True, slots=True)
 class Column:
