@@ -36,6 +36,9 @@ local function requeue(ctx, job, fence, event, from_start, selection, ignore_par
   -- script can retry a parent and then the dependents that it saw fail.
   if not is_retryable and redis.call('HDEL', job.key, 'revived') == 1 then
     Transitions.remove_deadline(ctx, job)
+    if from_start == 'from_start' and job.state == 'queued' then
+      Values.drop(ctx, job)
+    end
     Idempotency.store(ctx, '')
     return { 'written', '' }
   end

@@ -148,6 +148,18 @@ def test_retry_from_start_and_retention_drop_the_values(queue: Queue, boss: Clie
     assert not queue.command("EXISTS", queue.key("job", claim.job_id), queue.key("values", claim.job_id))
 
 
+def test_retry_from_start_drops_the_message_of_a_job_that_returns_with_its_parent(queue: Queue, boss: Client) -> None:
+    claim = start(boss)
+    dependent = boss.enqueue(kind="k", project="", after=[claim.job_id]).job_id
+    boss.send(dependent, "approval")
+    boss.fail(claim)
+    for job_id in (claim.job_id, dependent):
+        boss.retry(job_id, from_start=True)
+    assert load(boss, dependent) == {} and admin.doctor(queue.shampoo) == []
+    boss.complete(boss.job_claim())
+    assert boss.job_claim().job_id == dependent
+
+
 def test_export_has_the_values_and_doctor_misses_them(unaudited: Queue) -> None:
     boss = unaudited.principal("boss", "", conductor=True)
     claim = start(boss)
