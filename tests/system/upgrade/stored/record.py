@@ -44,6 +44,13 @@ def write_pipelines(folder: Folder) -> None:
     Folder(folder.path, tree).run("pipelines", *CLI, "work", "--kind=uncounted", "--exec=true", "--burst")
 
 
+def write_long_jobs(folder: Folder) -> None:
+    """Fill the profile of `long_jobs`, whose records came with schema 10."""
+    if read_schema(folder.tree) >= 10:
+        for function in ("write_jobs", "write_cancellation", "write_schedule", "write_outbox"):
+            folder.call("long_jobs", function)
+
+
 def write_sample(folder: Folder) -> None:
     """Fill the profile, and save what the commit reads from it. Each resumable file stops short of the end."""
     (folder.path / "token").write_text(folder.run("default", sample.__file__, "write"))
@@ -96,6 +103,7 @@ def main(commit: str) -> None:
             write_plan(folder)
             folder.call("programs", "write")
             write_pipelines(folder)
+            write_long_jobs(folder)
             write_sample(folder)
         wait_until(lambda: not (folder.path / "queue/valkey.sock").exists(), "the server stops")
         with tarfile.open(HERE / f"{commit}.tar.xz", "w:xz") as archive:

@@ -25,9 +25,10 @@ from tests.system.upgrade.stored.folder import CLI, CONDUCT, HERE, WORK, Folder
 SCHEMA_8 = "6c9850c"
 SCHEMA_9 = "d783abfb"
 WITH_BATCHES = "c6969430"  # also schema 9
+SCHEMA_10 = "68974249"
 
 
-@pytest.fixture(params=[SCHEMA_8, SCHEMA_9, WITH_BATCHES])
+@pytest.fixture(params=[SCHEMA_8, SCHEMA_9, WITH_BATCHES, SCHEMA_10])
 def folder(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Folder]:
     """The commit's folder as the working directory, with its embedded server running."""
     folder = Folder(tmp_path / request.param, ROOT)
@@ -115,12 +116,20 @@ def test_typed_jobs_and_django_tasks_keep_their_values(folder: Folder) -> None:
     folder.call("programs", "finish")
 
 
-@pytest.mark.parametrize("folder", [WITH_BATCHES], indirect=True)
+@pytest.mark.parametrize("folder", [WITH_BATCHES, SCHEMA_10], indirect=True)
 @pytest.mark.parametrize("subject", ["batches", "rates", "listing", "zones", "outbox"])
 def test_pipelines_continue(folder: Folder, subject: str) -> None:
     folder.run("pipelines", *CLI, "upgrade")
     folder.call("pipelines", f"check_{subject}")
     folder.run("pipelines", *CLI, "doctor")
+
+
+@pytest.mark.parametrize("folder", [SCHEMA_10], indirect=True)
+@pytest.mark.parametrize("subject", ["values", "filling", "cancellation", "schedule", "outbox"])
+def test_long_jobs_continue(folder: Folder, subject: str) -> None:
+    folder.run("long_jobs", *CLI, "upgrade")
+    folder.call("long_jobs", f"check_{subject}")
+    folder.run("long_jobs", *CLI, "doctor")
 
 
 def test_plan_and_its_notes_can_be_read(folder: Folder) -> None:
