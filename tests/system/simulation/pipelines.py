@@ -81,7 +81,8 @@ class Pipelines:
             if not batch.is_clearing:
                 continue
             for job in [job for job in batch.jobs if job.is_doomed and job.state == "queued"]:
-                if self._read("job", job.id, "cancelled"):
+                # Retention may delete a job in the very call that cancels it.
+                if self._read("job", job.id, "cancelled") or not self._read("job", job.id, "state"):
                     self._ledger.cancelled(job)
             batch.is_clearing = bool(self._read("batch", batch.id, "cancel_cursor"))
 
