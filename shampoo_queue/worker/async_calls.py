@@ -36,6 +36,7 @@ class AsyncCalls:
                 yield
         except Suspended:
             self._end(*calls)  # or two steps that each have a suspended call inside would wait for each other
+            await asyncio.sleep(0)  # a quick call may not have yielded yet, so let the tasks beside it begin theirs
             if others := self._unfinished.copy():
                 await asyncio.wait(map(asyncio.wrap_future, others))
             self._cancel_handler()

@@ -1,5 +1,6 @@
 """What the lease handles of a worker and of `App.testing` share: the calls for a job's values and messages."""
 
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NoReturn
@@ -12,6 +13,9 @@ from shampoo_queue.worker.job import LeaseHandle, Lost
 from shampoo_queue.worker.values import Suspended
 
 CLAIM_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired, Unauthenticated)  # these lose the job
+
+# Several threads of a job may wait at once. All jobs share this lock, which saves creating one for each job.
+_suspension_lock = threading.Lock()
 
 
 class ClaimHandle(LeaseHandle):
@@ -45,8 +49,9 @@ class ClaimHandle(LeaseHandle):
 
     def suspend(self, reason: str, delay_seconds: float = 0.0) -> NoReturn:
         """Decide that the job is deferred, and leave the handler. Of several delays, the shortest counts."""
-        if self.suspension is None or delay_seconds < self.suspension.delay_seconds:
-            self.suspension = HandlerResult(
-                "defer", reason=reason, delay_seconds=delay_seconds, keep_place=True, started=True, is_explicit=True
-            )
+        with _suspension_lock:
+            if self.suspension is None or delay_seconds < self.suspension.delay_seconds:
+                self.suspension = HandlerResult(
+                    "defer", reason=reason, delay_seconds=delay_seconds, keep_place=True, started=True, is_explicit=True
+                )
         raise Suspended(reason)

@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -140,6 +140,25 @@ def test_wait_in_a_task_leaves_the_handler_after_its_clean_up(
     job_id = harness.create()
     assert harness.burst(make_worker(handle)).deferred == 1
     assert (reached, harness.delay_seconds(job_id) <= 60) == (["clean-up"], True)
+
+
+class PromptExecutor(ThreadPoolExecutor):
+    """Ends each call before it is awaited, as can happen on a busy machine. Awaiting it then runs no other task."""
+
+    def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        future = super().submit(function, *args, **kwargs)
+        wait([future])
+        return future
+
+
+def test_wait_that_ends_at_once_lets_the_timeout_beside_it_begin(harness: Harness) -> None:
+    async def handle(job: Job) -> None:
+        asyncio.get_running_loop().set_default_executor(PromptExecutor())
+        await asyncio.gather(job.areceive("legal"), job.areceive("security", timeout=60))
+
+    job_id = harness.create()
+    assert harness.burst(make_worker(handle)).deferred == 1
+    assert 0 < harness.delay_seconds(job_id) <= 60
 
 
 @pytest.mark.parametrize("join", [asyncio.gather, partial(asyncio.gather, return_exceptions=True), run_in_group])
