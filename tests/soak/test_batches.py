@@ -82,7 +82,7 @@ def test_rejection_by_an_open_batch_is_reported() -> None:
     "old, new, message",
     [
         ("batch.total + #joined / 2", "batch.total + #joined", "but those of its jobs"),
-        ("if pending > 0 then", "if pending > 3 then", "before the jobs of its batch had ended"),
+        ("if pending > 0 or", "if pending > 3 or", "before the jobs of its batch had ended"),
     ],
     ids=["counted twice", "ended early"],
 )

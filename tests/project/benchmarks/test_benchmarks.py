@@ -22,6 +22,7 @@ def run(benchmark: str, queue: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)  # `startup` starts Python under Valgrind several times
 @pytest.mark.parametrize(
     "benchmark, queue, column",
     [
@@ -58,7 +59,7 @@ def test_batches_benchmark_publishes_each_step(page: Path) -> None:
         "load as batch create does",
         "drain",
         "follow-up",
-        "claim behind",
+        "claim behind a cancelled batch",
         "cancel",
         "delete",
     ):

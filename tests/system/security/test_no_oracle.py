@@ -43,7 +43,8 @@ _WAKE_FOR_ANY_PROJECT = f"if queue.project == 'hidden' then queue = Queues.get(c
 LEAKS = {
     "response": ("engine/store/records", "Auth.covers(ctx, job and job.project or '') and job", "job"),
     "wakeup": ("engine/scheduling/idle_workers", _WAKE, _WAKE_FOR_ANY_PROJECT),
-    "write": ("engine/store/records", _READ, f"{_READ} if job then redis.call('HINCRBY', job.key, 'reads', 1) end"),
+    # With `pcall`, because a read-only script would otherwise fail, and so leak through its response.
+    "write": ("engine/store/records", _READ, f"{_READ} if job then redis.pcall('HINCRBY', job.key, 'reads', 1) end"),
     "cost": ("engine/store/records", _READ, f"{_READ} if job then redis.call('EXISTS', job.key) end"),
 }
 
