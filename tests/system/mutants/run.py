@@ -16,6 +16,8 @@ from pathlib import Path
 import click
 import pytest
 
+from tests.system.interop.install import FOLDER as INTEROP
+
 ROOT = Path(__file__).parents[3]
 
 # Such a failure shows that the mutant is broken or hangs, not that a test detects its bug.
@@ -58,6 +60,7 @@ def run_tests(root: Path, *tests: str) -> subprocess.CompletedProcess[str]:
     """Run pytest on the code in ``root`` instead of the installed package."""
     # Startup takes longer than most tests, so skip unused plugins and let the mutants share the baseline's bytecode.
     env = {**os.environ, "PYTHONPATH": str(root), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONDONTWRITEBYTECODE": ""}
+    env["SHAMPOO_INTEROP"] = str(INTEROP)  # the copy has no browser driver of its own
     plugins = ["-p", "no:cacheprovider", "-p", "timeout", "-p", "anyio"]
     argv = [sys.executable, "-m", "pytest", "-x", "--tb=short", *plugins, *tests]
     return subprocess.run(argv, cwd=root, env=env, capture_output=True, text=True)
