@@ -143,7 +143,8 @@ def _decode_create(record: Record, events: Events) -> Iterator[Item]:
     for (job_id, project, kind, _, encoded), result in _split_batch(record, jobs):
         delay_ms, options = _parse_options(encoded)
         if result and result.startswith("="):
-            yield Item(result[1:], "duplicate", ACCEPTED, (project, kind, options.unique_key))
+            key = project, kind, options.unique_key
+            yield Item(result[1:], "duplicate", ACCEPTED, key, options=Options(batch_id=options.batch_id))
         else:
             yield Item(job_id, "create", result, delay_ms, options=options, project=project, kind=kind)
 

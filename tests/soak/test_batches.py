@@ -35,7 +35,7 @@ def find_messages(member: Timeline, follow_up: Timeline, closed_at: int = 1_500,
     history.closed_at["b"] = closed_at
     status = member.calls[-1].action
     counts: dict[str, Any] = {"status": status, "total": 1, "completed": 0, "failed": 0, status: 1, **wrong_counts}
-    history.batches["b"] = BatchInfo.model_construct(**counts)
+    history.batches["b"] = BatchInfo.model_construct(skipped=0, **counts)
     return [message for violation in check_history(history).violations for message in violation.messages]
 
 
@@ -59,6 +59,27 @@ WRONG_FOLLOW_UPS = {
 @pytest.mark.parametrize("message", WRONG_FOLLOW_UPS)
 def test_follow_up_that_is_early_repeated_or_missing_is_reported(message: str) -> None:
     assert message in find_messages(*WRONG_FOLLOW_UPS[message])
+
+
+@pytest.mark.parametrize(
+    "outcome, status, follow_up, problems",
+    [
+        ("failed", "failed", fail(AFTER, 5_001), 0),
+        ("completed", "completed", run(AFTER, 5_001), 0),
+        ("failed", "completed", run(AFTER, 5_001), 2),
+        ("completed", "failed", fail(AFTER, 5_001), 2),
+        ("completed", "completed", run(AFTER, 4_000), 1),
+    ],
+)
+def test_batch_follows_a_job_that_it_has_skipped(outcome: str, status: str, follow_up: Timeline, problems: int) -> None:
+    holder = QUEUED.amend(options=Options(unique_key="u")).call(1_200, "c2", "duplicate", argument=("p", "k", "u"))
+    holder = holder.amend(options=Options(batch_id="b")).claim(2_000, "w3", 1).call(5_000, "w3", outcome)
+    history = build_job_history(member=COMPLETED, holder=holder, follow_up=follow_up)
+    history.jobs["follow_up"].kind = FOLLOW_UP_KIND
+    history.closed_at["b"] = 1_500
+    counts: dict[str, Any] = {"status": status, "total": 1, "completed": 1, "failed": 0, "skipped": 1}
+    history.batches["b"] = BatchInfo.model_construct(**counts)
+    assert len(check_history(history).violations) == problems
 
 
 def test_follow_up_of_an_open_batch_is_reported() -> None:
