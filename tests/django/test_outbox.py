@@ -321,7 +321,7 @@ def test_large_row_that_a_proxy_drops_blocks_no_smaller_one(site: Site) -> None:
         return create_seeded(caller, jobs)
 
     with commit_without_sending():
-        results = [site.tasks.echo.enqueue("x" * size) for size in (3000, 1, 2000, 2000, 2)]
+        results = [site.tasks.echo.enqueue("x" * size) for size in (3000, 1, 2000, 2100, 2)]
     with patch.object(pending, "create_seeded", drop_if_large):
         sweep()
     assert list_job_ids(site) == sorted([results[1].id, results[4].id])
