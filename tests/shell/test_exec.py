@@ -187,7 +187,7 @@ def test_invalid_command_line_claims_nothing(harness: Harness, arguments: str, m
 
 
 @pytest.mark.direct_only
-@pytest.mark.parametrize("ending", ["", "; echo done"])
+@pytest.mark.parametrize("ending", ["", "; echo done", " && echo ok; echo done"])
 def test_failure_in_a_pipe_decides_the_outcome(harness: Harness, ending: str) -> None:
     sound, retried, failed, deferred = (enqueue(harness, f"sys.exit({status})") for status in (0, 3, 65, 75))
     burst(harness, "--exec", f"{PYTHON} | {{ read line || true; }}{ending}")
