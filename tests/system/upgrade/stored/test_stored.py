@@ -121,6 +121,7 @@ def test_typed_jobs_and_django_tasks_keep_their_values(folder: Folder) -> None:
 def test_pipelines_continue(folder: Folder, subject: str) -> None:
     folder.run("pipelines", *CLI, "upgrade")
     folder.call("pipelines", f"check_{subject}")
+    folder.run("pipelines", *CLI, "prune")  # the history has aged since it was recorded
     folder.run("pipelines", *CLI, "doctor")
 
 
@@ -129,6 +130,7 @@ def test_pipelines_continue(folder: Folder, subject: str) -> None:
 def test_long_jobs_continue(folder: Folder, subject: str) -> None:
     folder.run("long_jobs", *CLI, "upgrade")
     folder.call("long_jobs", f"check_{subject}")
+    folder.run("long_jobs", *CLI, "prune")  # the history has aged since it was recorded
     folder.run("long_jobs", *CLI, "doctor")
 
 
