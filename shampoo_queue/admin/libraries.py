@@ -6,7 +6,7 @@ from typing import Any
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.storage.codec import decode_hash, decode_text
-from shampoo_queue.storage.steps import Command, run_step
+from shampoo_queue.storage.protocol import Command, run_step
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import redis_error_code
 

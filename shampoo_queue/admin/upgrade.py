@@ -6,7 +6,7 @@ from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.steps import Command, run_step
+from shampoo_queue.storage.protocol import Command, run_step
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.urls import NEEDS_REDIS
 

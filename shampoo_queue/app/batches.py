@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from shampoo_queue.app.connection import LazyConnection
-from shampoo_queue.app.opening import Opening
+from shampoo_queue.app.job_batch import Opening
 from shampoo_queue.contract import BatchInfo
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration
@@ -14,7 +14,7 @@ from shampoo_queue.operations.batches import ResultRow, create_batch, read_resul
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.filling import Fill, current_fill
 from shampoo_queue.operations.jobs.waiting import choose_result
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker.invoke import find_running_job
 
 

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any, cast
 
-from shampoo_queue.app.isolation import TEST_NAME, find_test_url, is_django_test, join_test
+from shampoo_queue.app.django_tests import TEST_NAME, find_test_url, is_django_test, join_test
 from shampoo_queue.app.transactions import Transactions
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment, job_profile, read_url

@@ -10,7 +10,7 @@ from shampoo_queue.cli.invocation import current
 from shampoo_queue.cli.shared_options import connect
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.transport.base import run_blocking
 
 # Once one profile has connected, wait this long for the others, so that their configuration errors are raised too.

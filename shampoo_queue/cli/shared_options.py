@@ -17,7 +17,7 @@ from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import BatchNotFound, ConfigurationError, InvalidArgument, NotDurable
 from shampoo_queue.contract.text import clean_id, encode_id
 from shampoo_queue.operations.queries.scope import Scope
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util.durations import parse_duration
 from shampoo_queue.util.reading import Unreadable, decode, decode_document, read_bytes
 

@@ -10,7 +10,7 @@ from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobRelease
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import AnyOperation, find_all
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 _ENDING_TOOLS = ("job_complete", "job_release", "job_finish", "job_defer")
 

@@ -9,7 +9,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import bulk, claims, creation, logs, values, waiting
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.scope import list_grants
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 
 class _ClientMethods[Execute]:

@@ -27,7 +27,7 @@ from shampoo_queue.operations.calls.remote import IDENTIFY
 from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.operations.queries.history import events_after
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.steps import Operation, RemoteCall
+from shampoo_queue.storage.protocol import Operation, RemoteCall
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.base import Transport, run_blocking
 from shampoo_queue.transport.durability import DurabilityLevel, defer_not_durable

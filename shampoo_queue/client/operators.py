@@ -20,7 +20,7 @@ from shampoo_queue.operations.queries.lanes import LaneDetails, list_lanes, read
 from shampoo_queue.operations.reports import stats
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.storage.keys import build_key
-from shampoo_queue.storage.steps import Command, Operation
+from shampoo_queue.storage.protocol import Command, Operation
 from shampoo_queue.transport import scripts
 
 

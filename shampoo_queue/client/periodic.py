@@ -15,7 +15,7 @@ from shampoo_queue.operations import schedules
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.keys import build_key
-from shampoo_queue.storage.steps import Command, Operation
+from shampoo_queue.storage.protocol import Command, Operation
 from shampoo_queue.util import trace
 from shampoo_queue.util.safe_logger import SafeLogger
 

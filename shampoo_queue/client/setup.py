@@ -26,7 +26,7 @@ from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.operations.queries.scope import find_grants
-from shampoo_queue.storage.steps import Operation, ScriptCall, Step, Stream
+from shampoo_queue.storage.protocol import Operation, ScriptCall, Step, Stream
 from shampoo_queue.transport.durability import defer_not_durable
 from shampoo_queue.transport.executor import RedisTransport
 from shampoo_queue.util.safe_logger import SafeLogger

@@ -10,7 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, Error
 from django.utils.module_loading import autodiscover_modules
 
-from shampoo_queue.app.isolation import is_under_test
+from shampoo_queue.app.django_tests import is_under_test
 from shampoo_queue.client.environment import LOCAL_SCHEMES, read_url
 from shampoo_queue.django.backend import ShampooBackend
 from shampoo_queue.django.compat import DJANGO_API

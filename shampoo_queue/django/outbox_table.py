@@ -11,7 +11,7 @@ from django.db.models.functions import Length, Now
 
 from shampoo_queue.django.databases import find_layout, find_schema, get_model
 from shampoo_queue.outbox.table import PAGE_ROWS, Row, Table, by_primary_key, describe
-from shampoo_queue.storage.steps import split_chunks
+from shampoo_queue.storage.protocol import split_chunks
 from shampoo_queue.util.safe_logger import SafeLogger
 
 # With Django's default logging and `DEBUG = False`, only this logger mails `ADMINS`, and only ours reaches stderr.

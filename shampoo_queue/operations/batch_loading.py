@@ -20,7 +20,7 @@ from shampoo_queue.operations.calls.caller import Caller, CallHeader
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields
 from shampoo_queue.operations.jobs.creation import encode_job, pop_options, simplify_options
-from shampoo_queue.storage.steps import Operation, ScriptCall, Stream
+from shampoo_queue.storage.protocol import Operation, ScriptCall, Stream
 
 Line = tuple[int, str] | None  # the number of a line in its file, and its payload; or None if the input has stalled
 

@@ -27,7 +27,7 @@ from shampoo_queue.operations.queries.paging import ListingStep, clamp, encode_c
 from shampoo_queue.operations.queries.scope import Scope, check_choice, check_filters, run_query
 from shampoo_queue.operations.queries.triage import JobFilter
 from shampoo_queue.storage.codec import decode_datetime, decode_hash, decode_int, decode_text
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 _AS_PRINCIPAL = ""
 _COUNTS = ("total", "pending", "failed", "skipped", "skipped_pending", "skipped_failed", "deleted_failures")

@@ -13,7 +13,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.queries.lanes import decode_note
 from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util.masking import mask_credentials
 from shampoo_queue.util.screen import render_output
 

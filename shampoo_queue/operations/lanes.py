@@ -27,7 +27,7 @@ from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.lanes import decode_listed_lane, read_lane
 from shampoo_queue.operations.queries.scope import Scope, find_grants, run_query
 from shampoo_queue.storage.codec import decode_int, decode_text
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 
 class _Create(ToolScript[LaneCreateResult]):

@@ -12,7 +12,7 @@ from shampoo_queue.operations.calls.tool_script import Fields
 from shampoo_queue.operations.jobs.bulk_script import ScriptBulkCall
 from shampoo_queue.operations.jobs.creation import encode_job
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util.trace import MAX_CONTEXT_BYTES
 
 

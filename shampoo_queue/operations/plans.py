@@ -17,7 +17,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.tool_script import gather_all
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.lanes import read_lane
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 MAX_SEARCHED = 10 * limit("list_max")
 """Plans have no index, so they are looked for among this many of the newest lanes."""

@@ -32,7 +32,7 @@ from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, retr
 from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.reports import explain
 from shampoo_queue.operations.reports.counts import count_jobs
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 # Some scripts serve both operators and principals, and their first argument says which is calling. This value runs the
 # script with the rights of the calling principal.

@@ -22,7 +22,7 @@ from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import new_id
 from shampoo_queue.outbox.pending import PendingJob, create_jobs
 from shampoo_queue.outbox.table import BATCH, NOTHING, PAGE_ROWS, PARENTS, Row, Table, describe, read_page, read_pages
-from shampoo_queue.storage.steps import split_chunks
+from shampoo_queue.storage.protocol import split_chunks
 from shampoo_queue.util.safe_logger import SafeLogger
 
 LOCK_TIME = timedelta(seconds=15)  # longer than one attempt to reach a silent server

@@ -29,7 +29,7 @@ from shampoo_queue.server.redis_clients import Backend
 from shampoo_queue.server.safe_logging import log
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.steps import Operation, ScriptCall
+from shampoo_queue.storage.protocol import Operation, ScriptCall
 from shampoo_queue.transport.retry import advise_on_schema
 
 _CACHE_SIZE = 10_000

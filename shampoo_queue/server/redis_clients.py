@@ -8,7 +8,7 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.steps import Command, Operation, run_step
+from shampoo_queue.storage.protocol import Command, Operation, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.util.clock import now

@@ -8,7 +8,7 @@ from shampoo_queue.client.periodic import ListProfiles, PeriodicTask
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.manage.retention import Retention
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util.clock import now
 
 INTERVAL_SECONDS = 60.0

@@ -11,7 +11,7 @@ from sqlalchemy.dialects import mysql
 from sqlalchemy.exc import IntegrityError
 
 from shampoo_queue.outbox.table import MAX_NAME_LENGTH, PAGE_ROWS, Row, by_primary_key
-from shampoo_queue.storage.steps import split_chunks
+from shampoo_queue.storage.protocol import split_chunks
 
 _MYSQL = ("mysql", "mariadb")
 _ID = sa.String(36)

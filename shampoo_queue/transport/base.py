@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from shampoo_queue.contract.errors import ShampooError
-from shampoo_queue.storage.steps import Operation, OperationCancelled, Step
+from shampoo_queue.storage.protocol import Operation, OperationCancelled, Step
 
 CLEANUP_SECONDS = 0.5
 

@@ -11,7 +11,7 @@ from shampoo_queue.contract.errors import ACL_ADVICE, EngineError, MismatchError
 from shampoo_queue.contract.text import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_server
-from shampoo_queue.storage.steps import Command
+from shampoo_queue.storage.protocol import Command
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import advise_on_schema, is_rejection
 from shampoo_queue.transport.route import Route, warn_once

@@ -9,7 +9,7 @@ from typing import Any
 from redis.exceptions import RedisError
 
 from shampoo_queue.contract.errors import ConfigurationError, EngineError, Unavailable
-from shampoo_queue.storage.steps import Command
+from shampoo_queue.storage.protocol import Command
 from shampoo_queue.transport.base import sleep
 from shampoo_queue.transport.retry import Call
 from shampoo_queue.transport.route import Route, warn_once

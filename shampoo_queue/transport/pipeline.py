@@ -10,7 +10,7 @@ from redis.exceptions import AuthenticationError, ReadOnlyError, ResponseError
 from redis.exceptions import TimeoutError as RedisTimeoutError
 
 from shampoo_queue.storage.codec import decode_server
-from shampoo_queue.storage.steps import Effect
+from shampoo_queue.storage.protocol import Effect
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import (
     ERROR_REPLIES,

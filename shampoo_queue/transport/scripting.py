@@ -13,7 +13,7 @@ from pydantic import TypeAdapter
 
 from shampoo_queue.contract.errors import ConfigurationError, log_internal_error
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.steps import ScriptCall
+from shampoo_queue.storage.protocol import ScriptCall
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.pipeline import pack_command
 from shampoo_queue.transport.retry import Call, error_code

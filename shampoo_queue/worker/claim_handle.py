@@ -7,7 +7,7 @@ from typing import Any, NoReturn
 
 from shampoo_queue.contract.errors import JobAlreadyTerminal, JobNotClaimed, JobNotFound, LeaseExpired, Unauthenticated
 from shampoo_queue.operations.jobs.values import load_texts, receive_text, save_text
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.job import LeaseHandle, Lost
 from shampoo_queue.worker.values import Suspended

@@ -21,7 +21,7 @@ from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.jobs.waiting import claim_or_register
 from shampoo_queue.operations.schedules import fire_schedules
 from shampoo_queue.storage.keys import build_key
-from shampoo_queue.storage.steps import Command, run_step
+from shampoo_queue.storage.protocol import Command, run_step
 from shampoo_queue.transport import scripts
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler, list_max_attempts

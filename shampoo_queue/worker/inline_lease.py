@@ -9,7 +9,7 @@ from shampoo_queue.client import Client
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import Progress
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker.claim_handle import CLAIM_ERRORS, ClaimHandle
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.job import Lost

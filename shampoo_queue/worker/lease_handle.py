@@ -11,14 +11,14 @@ from typing import Any, NoReturn, cast
 from shampoo_queue.client import Client
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import Internal, NotDurable, RequestRejected, ToolError, Unavailable
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util.clock import now
 from shampoo_queue.worker.claim_handle import CLAIM_ERRORS, ClaimHandle
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.job import Job, Lost
 from shampoo_queue.worker.log_buffer import LogBuffer
 from shampoo_queue.worker.state.leases import EXPIRED, Lease
-from shampoo_queue.worker.state.outbox import SHUTDOWN_REASON
+from shampoo_queue.worker.state.outcomes import SHUTDOWN_REASON
 from shampoo_queue.worker.state.shutdown import Shutdown
 from shampoo_queue.worker.values import Suspended
 

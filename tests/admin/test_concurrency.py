@@ -11,7 +11,7 @@ import pytest
 
 from shampoo_queue import AttemptError, Shampoo, admin
 from shampoo_queue.contract.errors import JobNotFound, Unavailable
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from tests.admin.helpers import codes, corrupt, create_batch, hold_parent, prune, repair
 from tests.support.queue import Engine, Queue
 from tests.support.retention import prune_jobs, trim_history

@@ -14,7 +14,7 @@ from shampoo_queue.contract.errors import Denied, InvalidArgument, QuotaExceeded
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.cron import next_tick
 from shampoo_queue.operations.schedules import fire_schedules, list_schedules
-from shampoo_queue.storage.steps import Operation, Sleep
+from shampoo_queue.storage.protocol import Operation, Sleep
 from tests.support.cli import Cli, on_terminal
 from tests.support.queue import Clock, Queue
 

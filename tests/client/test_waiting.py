@@ -14,7 +14,7 @@ import pytest
 from shampoo_queue import AsyncClient, AsyncShampoo, Client
 from shampoo_queue.contract import JobClaimResult, errors
 from shampoo_queue.operations.jobs import waiting
-from shampoo_queue.storage.steps import BlockingPop, Operation, Sleep
+from shampoo_queue.storage.protocol import BlockingPop, Operation, Sleep
 from tests.client.helpers import JOB, TIMEOUT, count_commands, each_topology, flush_scripts, server_stat
 from tests.operations.waiters import TTL_MS, Waiters
 from tests.support.client_modes import ClientMode

@@ -16,7 +16,7 @@ from shampoo_queue.operations.queries.triage import group_failures
 from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.operations.reports.rates import read_rates
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
 from tests.support.queue import Clock, Queue
 from tests.support.sample_jobs import (

@@ -12,7 +12,7 @@ from shampoo_queue.operations.jobs import bulk
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.queries.paging import Page
 from shampoo_queue.operations.queries.records import list_jobs
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from tests.support.queue import Queue
 
 # The principals of add_principals.

@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue import Client, admin
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.operations import plans
-from shampoo_queue.storage.steps import ScriptCall, run_step
+from shampoo_queue.storage.protocol import ScriptCall, run_step
 from shampoo_queue.transport.sync_io import SyncTransport
 from tests.support.cli import Cli
 from tests.support.queue import Queue

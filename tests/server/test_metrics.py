@@ -11,7 +11,7 @@ from shampoo_queue import AsyncShampoo, Shampoo, Unavailable
 from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.operations.reports.rates import read_totals
 from shampoo_queue.server.metrics import Metrics
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from tests.server.helpers import (
     CLAIM,
     issue_token,

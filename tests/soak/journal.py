@@ -12,7 +12,7 @@ from typing import Any, Self
 
 from shampoo_queue import Shampoo, ShampooError
 from shampoo_queue.contract.errors import CallError
-from shampoo_queue.storage.steps import Operation, ScriptCall, Step, Stream
+from shampoo_queue.storage.protocol import Operation, ScriptCall, Step, Stream
 from tests.soak.decoding import DECODERS, Record
 from tests.soak.model import UNKNOWN
 

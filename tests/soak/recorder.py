@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from shampoo_queue import Shampoo
-from shampoo_queue.storage.steps import Command, Operation
+from shampoo_queue.storage.protocol import Command, Operation
 from shampoo_queue.transport import scripts
 from tests.soak.decoding import DELETED, Event
 

@@ -11,7 +11,7 @@ from shampoo_queue import JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.operations.jobs.bulk import worker_finish_and_claim
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
-from shampoo_queue.storage.steps import Command, run_step
+from shampoo_queue.storage.protocol import Command, run_step
 from tests.soak import clock
 from tests.soak.checker import CheckResult, check_history
 from tests.soak.cleanup import finish_remaining_jobs

@@ -18,7 +18,7 @@ from shampoo_queue import AsyncShampoo
 from shampoo_queue.cli.invocation import ExitStatus
 from shampoo_queue.cli.root import run as run_command
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.soak import progress
 from tests.soak.journal import Journal

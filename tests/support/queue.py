@@ -12,7 +12,7 @@ from redis.cluster import key_slot  # type: ignore[attr-defined]
 
 from shampoo_queue import Client, Shampoo
 from shampoo_queue.storage.keys import build_key, prefix
-from shampoo_queue.storage.steps import Command, ScriptCall, run_step
+from shampoo_queue.storage.protocol import Command, ScriptCall, run_step
 from shampoo_queue.transport import scripts
 from tests.support import audit
 

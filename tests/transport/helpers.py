@@ -9,7 +9,7 @@ from typing import Any
 import redis
 
 from shampoo_queue.storage.keys import build_key
-from shampoo_queue.storage.steps import BlockingPop, run_step
+from shampoo_queue.storage.protocol import BlockingPop, run_step
 from shampoo_queue.transport.embedded import EmbeddedServer
 from tests.support.client_modes import ClientMode
 from tests.support.programs import require

@@ -6,7 +6,7 @@ from threading import Timer
 import pytest
 
 from shampoo_queue import Unavailable
-from shampoo_queue.storage.steps import Command, run_step
+from shampoo_queue.storage.protocol import Command, run_step
 from shampoo_queue.transport import discovery
 from shampoo_queue.util.clock import now
 from tests.support.client_modes import ClientMode

@@ -10,7 +10,7 @@ import pytest
 from redis import exceptions
 
 from shampoo_queue.contract.errors import Internal, JobNotFound, NotDurable, Unavailable
-from shampoo_queue.storage.steps import BlockingPop, Effect, ScriptCall, Step, Stream, run_step
+from shampoo_queue.storage.protocol import BlockingPop, Effect, ScriptCall, Step, Stream, run_step
 from shampoo_queue.transport import executor, locator, pipeline, retry
 from shampoo_queue.transport.base import run_blocking
 from shampoo_queue.transport.durability import DurabilityLevel

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.contract.errors import Internal
-from shampoo_queue.storage.steps import ScriptCall, run_step
+from shampoo_queue.storage.protocol import ScriptCall, run_step
 from shampoo_queue.transport import scripts
 from tests.support.queue import Queue
 

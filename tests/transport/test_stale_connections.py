@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from shampoo_queue import AsyncShampoo, Unavailable
-from shampoo_queue.storage.steps import run_step
+from shampoo_queue.storage.protocol import run_step
 from shampoo_queue.transport import executor
 from tests.support.client_modes import ClientMode
 from tests.support.programs import require

@@ -295,7 +295,7 @@ def test_only_one_claim_is_in_flight() -> None:
     driver, _, second = with_two_calls()
     driver.answer(second)
     driver.advance(1)
-    assert driver.machine.jobs.outbox.counts == {"completed": 50}
+    assert driver.machine.jobs.outcomes.counts == {"completed": 50}
     assert not driver.take(FinishAndClaim)
 
 

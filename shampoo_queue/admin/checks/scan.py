@@ -22,7 +22,7 @@ from shampoo_queue.operations.manage.retention import Retention
 from shampoo_queue.operations.queries.probes import takes_writes
 from shampoo_queue.operations.reports.stats import read_info
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.steps import Command, ScriptCall, run_step
+from shampoo_queue.storage.protocol import Command, ScriptCall, run_step
 
 LOCK_SECONDS = 25.0
 LOCK_WAIT_SECONDS = 30  # long enough for the lock of a killed `shampoo doctor` process to expire

@@ -14,7 +14,7 @@ from shampoo_queue.operations.calls.arguments import check_holder, check_name, i
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.calls.own_claims import OwnClaims
 from shampoo_queue.operations.calls.request_ids import RequestIds, Reservation, call_digest, is_final
-from shampoo_queue.storage.steps import Operation, ScriptCall
+from shampoo_queue.storage.protocol import Operation, ScriptCall
 
 # The scripts that `Operator.run_script` may run with a token. It raises `Denied` for the others, because a script that
 # accepts no tokens would report even a valid token as unauthenticated.

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from shampoo_queue.storage.steps import Command, Operation
+from shampoo_queue.storage.protocol import Command, Operation
 
 # A standalone script that runs one command even when Redis is out of memory. It is not in our Lua library, because
 # every script there declares its profile's key. For global keys, that key would be `shampoo:{-}:profile`, which an

@@ -18,7 +18,7 @@ from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, RequestRejected, Unavailable
 from shampoo_queue.operations.calls.caller import Caller, CallHeader
 from shampoo_queue.operations.calls.request_ids import Reservation, is_final
-from shampoo_queue.storage.steps import Operation, OperationCancelled, RemoteCall, ScriptCall
+from shampoo_queue.storage.protocol import Operation, OperationCancelled, RemoteCall, ScriptCall
 
 AnyOperation = Callable[..., Operation[Any]]
 

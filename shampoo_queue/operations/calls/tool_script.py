@@ -28,7 +28,7 @@ from shampoo_queue.operations.calls.request_ids import (
     is_generated,
     slot_of,
 )
-from shampoo_queue.storage.steps import Operation, OperationCancelled, ScriptCall
+from shampoo_queue.storage.protocol import Operation, OperationCancelled, ScriptCall
 
 Fields = Mapping[str, Any]
 Reply = list[Any]

@@ -37,7 +37,7 @@ from shampoo_queue.operations.jobs.outcomes import (
     encode_outcome,
     simplify_outcome,
 )
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 MAX_CLAIMS = 10_000
 # A claim's cursor is a number written as text, so a valid cursor is short.

@@ -11,7 +11,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import find_all
 from shampoo_queue.operations.calls.tool_script import Fields
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
-from shampoo_queue.storage.steps import Operation, split_chunks
+from shampoo_queue.storage.protocol import Operation, split_chunks
 
 MAX_JOBS_PER_SCRIPT = limit("chunk_jobs")
 

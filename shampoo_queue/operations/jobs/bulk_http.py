@@ -15,7 +15,7 @@ from shampoo_queue.operations.jobs.bulk_base import BulkCall, Item, Request
 from shampoo_queue.operations.jobs.creation import encode_job, pop_options, simplify_options
 from shampoo_queue.operations.jobs.leases import require_fence
 from shampoo_queue.operations.jobs.outcomes import JobOutcome, simplify_outcome
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 Build = Callable[[Sequence[Item]], "HttpRequest"]
 

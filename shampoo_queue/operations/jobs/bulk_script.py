@@ -18,7 +18,7 @@ from shampoo_queue.operations.jobs.claims import renew
 from shampoo_queue.operations.jobs.creation import decode_created, encode_job
 from shampoo_queue.operations.jobs.leases import decode_claims
 from shampoo_queue.operations.jobs.outcomes import NO_CLAIM, FinishResult, JobOutcome, decode_outcomes, encode_outcome
-from shampoo_queue.storage.steps import Operation, ScriptCall, Stream
+from shampoo_queue.storage.protocol import Operation, ScriptCall, Stream
 
 # In a chunk's size, each byte of options counts this many times. A chunk within the `chunk_bytes` limit is then also
 # within the smaller `chunk_options` limit.

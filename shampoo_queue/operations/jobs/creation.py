@@ -29,7 +29,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.operations.jobs.filling import Fill, check_key, find_fill
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 # Validates a whole chunk of results in one call, which takes half as long as validating them one by one.
 _RESULTS = TypeAdapter(list[JobCreateResult], config={"defer_build": True})

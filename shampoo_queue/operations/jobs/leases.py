@@ -22,7 +22,7 @@ from shampoo_queue.operations.calls.request_ids import Reservation
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.storage.codec import format_timestamp
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util.safe_logger import SafeLogger
 
 log = SafeLogger("shampoo_queue")

@@ -12,7 +12,7 @@ from shampoo_queue.operations.calls.remote import APPEND_LOG, remote
 from shampoo_queue.operations.jobs.leases import require_fence
 from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_datetime, decode_int, decode_text
-from shampoo_queue.storage.steps import Operation, Sleep
+from shampoo_queue.storage.protocol import Operation, Sleep
 
 _POLL_SECONDS = 0.5
 _MAX_SEQUENCE = 10**15 - 1  # small enough for Lua's doubles to represent exactly

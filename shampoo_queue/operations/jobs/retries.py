@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.operations.calls.tool_script import Fields
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 # The statuses in a report of `revival.lua`, other than the reasons for which a job stays failed.
 REVIVED = "revived"

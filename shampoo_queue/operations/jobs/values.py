@@ -25,7 +25,7 @@ from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.jobs.leases import require_fence
 from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util.reading import BYTE_ORDER_MARK
 from shampoo_queue.util.type_names import advise_on_type, name_type
 

@@ -21,7 +21,7 @@ from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, remote
 from shampoo_queue.operations.jobs import leases
 from shampoo_queue.operations.jobs.claim_spec import ANY_KIND, ClaimSpec, check_kinds
 from shampoo_queue.operations.queries import records
-from shampoo_queue.storage.steps import BlockingPop, Operation, OperationCancelled, Sleep, Watch
+from shampoo_queue.storage.protocol import BlockingPop, Operation, OperationCancelled, Sleep, Watch
 from shampoo_queue.util.jitter import uniform
 
 POLL_SECONDS = limit("wait_poll") / 1000

@@ -8,7 +8,7 @@ from shampoo_queue.contract.errors import CallError, InvalidArgument, OperatorEr
 from shampoo_queue.contract.results import BatchInfo
 from shampoo_queue.operations.calls.tool_script import gather
 from shampoo_queue.operations.jobs.retries import REVIVED, describe_doomed, split_warnings
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 # Changes a job, given its ID and its expected latest `event`. A retry returns the statuses of the job's dependents.
 Change = Callable[..., Operation[Mapping[str, str] | None]]

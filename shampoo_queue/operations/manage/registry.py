@@ -24,7 +24,7 @@ from shampoo_queue.operations.queries.paging import encode_cursor
 from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_text, decode_timestamp
-from shampoo_queue.storage.steps import Command, Operation
+from shampoo_queue.storage.protocol import Command, Operation
 
 log = logging.getLogger("shampoo_queue")
 

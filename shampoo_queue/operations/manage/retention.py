@@ -9,7 +9,7 @@ from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.manage.settings import Settings, SettingValue
 from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 # `keep_jobs` is reported as too low if it keeps completed jobs for less than this. A client may resend a call for about
 # this long, and should still find its job.

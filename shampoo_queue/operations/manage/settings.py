@@ -8,7 +8,7 @@ from shampoo_queue.contract.validation import advise_on_decimal_point
 from shampoo_queue.operations.calls.arguments import check_name, is_integer
 from shampoo_queue.operations.manage.controls import ProfileOperations
 from shampoo_queue.operations.queries.scope import run_query
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ from shampoo_queue.operations.queries import paging
 from shampoo_queue.operations.queries.paging import Page, clamp, encode_cursor
 from shampoo_queue.operations.queries.scope import Scope, check_filters, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp, to_text
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util import clock
 from shampoo_queue.util.durations import parse_duration
 

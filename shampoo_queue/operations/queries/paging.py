@@ -12,7 +12,7 @@ from shampoo_queue import contract
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import is_integer
 from shampoo_queue.storage.codec import decode_timestamp
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util import clock
 
 # One step of a listing: the server's time, the next cursor, and the entries. Each entry's key is the cursor that

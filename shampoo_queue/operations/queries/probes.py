@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from shampoo_queue.contract.rejections import REJECTIONS, Rejection
 from shampoo_queue.operations.calls.caller import CallHeader
 from shampoo_queue.storage.codec import decode_info, decode_int
-from shampoo_queue.storage.steps import Command, Operation, ScriptCall
+from shampoo_queue.storage.protocol import Command, Operation, ScriptCall
 
 _CREATE_PROBE = ScriptCall("job_create", CallHeader(identity=""), is_probe=True)
 # Unlike `_CREATE_PROBE`, this probe passes when Redis is out of memory, because claims are still allowed then.

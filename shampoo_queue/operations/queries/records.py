@@ -24,7 +24,7 @@ from shampoo_queue.operations.queries.scope import Scope, check_choice, check_fi
 from shampoo_queue.operations.queries.search import PayloadSearch
 from shampoo_queue.operations.queries.status_merge import ASCENDING, DESCENDING, StatusMerge
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 STATUSES: tuple[JobStatus, ...] = get_args(JobStatus)
 """A job's status is derived from its stored state, due time, lease and attempts."""

@@ -14,7 +14,7 @@ from shampoo_queue.operations.calls.arguments import check_name, is_unicode
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
-from shampoo_queue.storage.steps import Operation, ScriptCall
+from shampoo_queue.storage.protocol import Operation, ScriptCall
 
 Scope = Caller | Operator
 MAX_QUEUE_PAGES = 20

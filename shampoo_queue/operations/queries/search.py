@@ -12,7 +12,7 @@ from shampoo_queue.contract.text import parse_id_prefix
 from shampoo_queue.operations.queries.job_rows import decode_progress
 from shampoo_queue.operations.queries.paging import ListingStep
 from shampoo_queue.operations.queries.scope import Scope, run_query
-from shampoo_queue.storage.steps import Operation, Sleep
+from shampoo_queue.storage.protocol import Operation, Sleep
 from shampoo_queue.util import clock
 from shampoo_queue.util.masking import mask_credentials
 

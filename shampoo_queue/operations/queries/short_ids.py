@@ -6,7 +6,7 @@ from shampoo_queue.contract import LANE_STATES
 from shampoo_queue.contract.text import parse_id_prefix
 from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util import clock
 
 SEARCH_SECONDS = 5.0

@@ -9,7 +9,7 @@ from shampoo_queue.operations.queries.job_rows import decode_job
 from shampoo_queue.operations.queries.paging import ListingStep
 from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 ASCENDING = 1
 DESCENDING = -1

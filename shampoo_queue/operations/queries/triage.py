@@ -22,7 +22,7 @@ from shampoo_queue.operations.queries.paging import MAX_PAGE_SIZE, Page
 from shampoo_queue.operations.queries.records import STATUSES, JobListing, StatusFilter, preview_job
 from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.codec import format_timestamp
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util import clock
 
 Report = Callable[[str, int, int], None]  # progress: a label, a count, and the total or 0

@@ -14,7 +14,7 @@ from shampoo_queue.storage.codec import (
     decode_text,
     format_timestamp,
 )
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 UNFINISHED_STATUSES = ("queued", "delayed", "retrying", "blocked", "claimed", "expired", "exhausted")
 

@@ -16,7 +16,7 @@ from shampoo_queue.operations.queries.scope import Scope, check_filters, run_que
 from shampoo_queue.operations.reports.counts import QueueCounts
 from shampoo_queue.operations.schedules import RUNNING_STATUSES, list_schedules
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 _MAX_PAIRS = 50
 _UNSERVED = (

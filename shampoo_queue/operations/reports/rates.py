@@ -13,7 +13,7 @@ from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_int, decode_text, format_timestamp
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 Window = Literal["hour", "day"]
 

@@ -17,7 +17,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.queries.scope import Rights, read_rights
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui.outcomes import Outcomes
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util import clock
 
 KEEP_SECONDS = 2.0  # the interval of a tab's refreshes

@@ -12,7 +12,7 @@ from math import inf
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.worker.state.commands import Command, Log, SendLog
 from shampoo_queue.worker.state.leases import Lease
-from shampoo_queue.worker.state.outbox import MAYBE_CANCELLED, Outbox
+from shampoo_queue.worker.state.outcomes import MAYBE_CANCELLED, Outcomes
 
 SEND_SECONDS = 1.0
 # A job's outcome is held back while the job's log is being sent. Stop holding it if an append has been in flight for
@@ -25,8 +25,8 @@ WARNING_INTERVAL_SECONDS = 30.0
 class Logs:
     """Schedules appends. Each job has at most one `SendLog` in flight, which keeps its output in order."""
 
-    def __init__(self, outbox: Outbox, emit: Callable[[Command], None]) -> None:
-        self._outbox = outbox
+    def __init__(self, outcomes: Outcomes, emit: Callable[[Command], None]) -> None:
+        self._outcomes = outcomes
         self._emit = emit
         self._sending: dict[Lease, float] = {}  # when each append in flight was sent, oldest first
         self._succeeded_at = -inf
@@ -47,12 +47,12 @@ class Logs:
         if now >= self._warn_at and not isinstance(error, MAYBE_CANCELLED):
             self._warn_at = now + WARNING_INTERVAL_SECONDS
             self._emit(Log(logging.WARNING, f"cannot store the log of job {lease.claim.job_id}: {error.message}"))
-        if lease in self._outbox.held:
+        if lease in self._outcomes.held:
             self._release(lease)
 
     def flush(self, now: float) -> None:
         """Send the rest for the jobs that have ended, and release each outcome that should wait no longer."""
-        for lease in list(self._outbox.held):
+        for lease in list(self._outcomes.held):
             self.send(lease, now)
             # Stop waiting for the log when only a third of the lease is left. The lease is no longer renewed, and the
             # outcome must be sent before the lease expires.
@@ -71,4 +71,4 @@ class Logs:
     def _release(self, lease: Lease) -> None:
         assert lease.log is not None
         lease.log.close()
-        self._outbox.release(lease)
+        self._outcomes.release(lease)

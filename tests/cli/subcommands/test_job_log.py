@@ -8,7 +8,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.operations.jobs import logs
-from shampoo_queue.storage.steps import Sleep
+from shampoo_queue.storage.protocol import Sleep
 from tests.contract.helpers import MISSING
 from tests.support.cli import TERMINAL_ESCAPES, Cli
 from tests.support.http_server import RunningServer

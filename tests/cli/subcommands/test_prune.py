@@ -3,7 +3,7 @@
 import pytest
 
 from shampoo_queue.operations.manage.retention import Retention, Step
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from tests.cli.helpers import add_jobs
 from tests.support.cli import Cli
 from tests.support.retention import profile_fields

@@ -9,7 +9,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult, JobLogResult
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.jobs import logs
-from shampoo_queue.storage.steps import Sleep, run_step
+from shampoo_queue.storage.protocol import Sleep, run_step
 from tests.contract.helpers import MISSING, result_code
 from tests.support.queue import Clock, Queue
 from tests.support.retention import prune_jobs, set_retention

@@ -7,7 +7,7 @@ from typing import Any
 from shampoo_queue.operations.calls.caller import CallHeader, Operator
 from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.manage.registry import RegistryOperations
-from shampoo_queue.storage.steps import Effect, Operation, ScriptCall, run_step
+from shampoo_queue.storage.protocol import Effect, Operation, ScriptCall, run_step
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import PROJECT, rejected
 from tests.support.queue import Clock, Queue

@@ -17,7 +17,7 @@ from shampoo_queue.operations.queries.lanes import list_lanes
 from shampoo_queue.operations.queries.paging import Page
 from shampoo_queue.operations.queries.records import STATUSES, list_claims, list_jobs, preview_job
 from shampoo_queue.operations.reports.counts import count_jobs
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from tests.operations.helpers import MISSING_ID, PROJECT_A, WILDCARD, all_jobs, read_pages
 from tests.support.queue import Clock, Queue
 from tests.support.sample_jobs import (

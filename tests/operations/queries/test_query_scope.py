@@ -16,7 +16,7 @@ from shampoo_queue.operations.queries.records import get_job, list_claims, list_
 from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.operations.reports.rates import read_kind_rates, read_rates
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 from tests.operations.helpers import MISSING_ID, PROJECT_A, WILDCARD, all_jobs
 from tests.support.queue import Clock, Queue
 from tests.support.sample_jobs import (

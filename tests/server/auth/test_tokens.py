@@ -17,7 +17,7 @@ from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.steps import Command, run_step
+from shampoo_queue.storage.protocol import Command, run_step
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import MISSING, PROJECT, quorum_with, rejected
 from tests.server.auth.helpers import (

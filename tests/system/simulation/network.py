@@ -6,7 +6,7 @@ from random import Random
 from typing import Any
 
 from shampoo_queue.contract.errors import ShampooError, Unavailable
-from shampoo_queue.storage.steps import BlockingPop, Operation, ScriptCall
+from shampoo_queue.storage.protocol import BlockingPop, Operation, ScriptCall
 from tests.system.simulation.loop import Process, Wait
 from tests.system.simulation.server import Server
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from shampoo_queue.storage.keys import prefix
-from shampoo_queue.storage.steps import BlockingPop, Command, RedisRequest, ScriptCall, run_step
+from shampoo_queue.storage.protocol import BlockingPop, Command, RedisRequest, ScriptCall, run_step
 from shampoo_queue.transport import scripts
 from tests.support.queue import Queue
 from tests.system.simulation.loop import Loop, Process, Wait

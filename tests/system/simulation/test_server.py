@@ -1,6 +1,6 @@
 """The simulated server behaves like Redis where the checks depend on it."""
 
-from shampoo_queue.storage.steps import BlockingPop
+from shampoo_queue.storage.protocol import BlockingPop
 from tests.support.queue import Queue
 from tests.system.simulation.loop import Loop, Process
 from tests.system.simulation.server import Server

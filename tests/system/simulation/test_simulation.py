@@ -76,7 +76,7 @@ FAULTS = {
         "exceeds the rate", 4, "engine/scheduling/rate_limits.lua", "period_ms), '+inf'", "period_ms / 2), '+inf'"
     ),
     "early group slot": Fault("exceeds the limit of group", 31, "engine/scheduling/groups.lua", " + stopping", ""),
-    "late group slot": Fault("claimable for", 22, f"{STATE}.outbox.Outbox.confirm_stop", "", lambda *_: None),
+    "late group slot": Fault("claimable for", 22, f"{STATE}.outcomes.Outcomes.confirm_stop", "", lambda *_: None),
     "first kind's lease": Fault("not that of its kind", 3, "engine/claim/claims.lua", "seconds[n]", "seconds[1]"),
     "no steps": Fault("after a step was due", 2, "lib/events.lua", "sub(number, -2) == '00'", "false"),
     "no held parents": Fault(

@@ -16,7 +16,7 @@ from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.state.commands import FinishAndClaim, ReportDone, ReportLost
 from shampoo_queue.worker.state.leases import Lease
-from shampoo_queue.worker.state.outbox import Outbox
+from shampoo_queue.worker.state.outcomes import Outcomes
 from shampoo_queue.worker.state.shutdown import Phase
 from tests.worker.handlers import handle
 from tests.worker.state.machine_driver import Driver, claim
@@ -44,7 +44,7 @@ def serve(driver: Driver, find_error: Callable[[FinishAndClaim], ToolError | Non
             driver.advance()
         else:
             driver.answer(call)
-        if driver.machine.jobs.outbox.refused:
+        if driver.machine.jobs.outcomes.refused:
             driver.advance(0.25)
         calls.extend(driver.take(FinishAndClaim))
     return calls
@@ -94,13 +94,13 @@ def test_newer_outcomes_do_not_join_one_that_is_resent() -> None:
 
 def test_outcome_that_must_go_alone_does_not_join_an_older_one() -> None:
     # Two calls were in flight. The newer one is rejected, and then the older one meets an outage.
-    outbox = Outbox(emit=lambda _: None)
+    outcomes = Outcomes(emit=lambda _: None)
     for _ in range(2):
-        outbox.add(Lease(claim(), Handler("k", handle), sent_at=0.0), HandlerResult("complete"))
-    older, newer = outbox.take(0.0)
-    outbox.put_back_separately([newer])
-    outbox.put_back([older], outcome_unknown=False)
-    assert [outbox.take(0.0), outbox.take(0.0)] == [[older], [newer]]
+        outcomes.add(Lease(claim(), Handler("k", handle), sent_at=0.0), HandlerResult("complete"))
+    older, newer = outcomes.take(0.0)
+    outcomes.put_back_separately([newer])
+    outcomes.put_back([older], outcome_unknown=False)
+    assert [outcomes.take(0.0), outcomes.take(0.0)] == [[older], [newer]]
 
 
 def test_stopping_worker_resends_the_outcomes_of_a_rejected_call() -> None:

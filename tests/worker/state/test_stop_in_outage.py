@@ -91,7 +91,7 @@ def test_result_that_expired_before_the_stop_does_not_count_as_unsent() -> None:
     driver.machine.shutdown.request(False, driver.now)
     fail_calls(driver, 60)
     driver.reply()
-    assert (driver.machine.jobs.outbox.counts["lost"], driver.machine.unsent) == (1, 0)
+    assert (driver.machine.jobs.outcomes.counts["lost"], driver.machine.unsent) == (1, 0)
 
 
 def test_second_signal_ends_the_wait() -> None:

@@ -17,7 +17,7 @@ from shampoo_queue.contract.errors import CallError, Unauthenticated, UnknownPri
 from shampoo_queue.contract.tokens import SCOPES, TokenScope
 from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.operations.manage.registry_records import IssuedToken
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 # The ID of a token has capitals of its own, and that of a task is a name that the user chose.
 _ID_TYPES = {"quorum_id": values.pasted_id, "token_id": str.strip}

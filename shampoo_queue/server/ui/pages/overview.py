@@ -16,7 +16,7 @@ from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.server.ui import charts
 from shampoo_queue.server.ui.addresses import read_window
 from shampoo_queue.server.ui.rendering import Page
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.protocol import Operation
 
 _OVERVIEW_ROWS = 10
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from shampoo_queue.storage.steps import split_chunks
+from shampoo_queue.storage.protocol import split_chunks
 
 
 @pytest.mark.parametrize("chunks", [[], [[1, 1, 1], [1]], [[2**19, 2**19], [1]], [[1], [2**21], [1]]])

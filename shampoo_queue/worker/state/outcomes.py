@@ -25,7 +25,7 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.operations.jobs.bulk import OUTCOME_ERRORS
 from shampoo_queue.operations.jobs.bulk_base import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.operations.jobs.outcomes import JobOutcome, encode_outcome
-from shampoo_queue.storage.steps import MAX_CHUNK_BYTES
+from shampoo_queue.storage.protocol import MAX_CHUNK_BYTES
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.state.commands import Command, Log, ReportDone, ReportFailure, ReportLost
 from shampoo_queue.worker.state.leases import Lease
@@ -40,7 +40,7 @@ MAYBE_CANCELLED = (JobAlreadyTerminal, JobNotClaimed, JobNotFound, LeaseExpired)
 Pending = tuple[Lease, JobOutcome]
 
 
-class Outbox:
+class Outcomes:
     """Keeps each outcome until the queue has replied to it, or its lease has expired.
 
     Attributes:
