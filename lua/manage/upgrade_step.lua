@@ -1,8 +1,8 @@
--- One step of `shampoo upgrade`, which converts a profile from schema 8 or 9. It also runs on a paused profile.
+-- One step of `shampoo upgrade`, which converts a profile from schema 8, 9 or 10. It also runs on a paused profile.
 --
--- The stored schema is 809 during the stages that convert schema 8, and 910 during those that convert schema 9. Every
--- version rejects both numbers, so nothing else writes in between. No job or lane changes its state, so no event is
--- recorded. shampoo_queue/admin/upgrade.py has the order of the stages.
+-- The stored schema is 809 during the stages that convert schema 8, 910 during those of schema 9, and 1011 during those
+-- of schema 10. Every version rejects these numbers, so nothing else writes in between. No job or lane changes its
+-- state, so no event is recorded. shampoo_queue/admin/upgrade.py has the order of the stages.
 -- Flags:     allow-oom
 -- Arguments: the stage; the cursor from the stage's last step, or 0
 -- Reply:     effect (such as 'written'); the next cursor, or 0 at the end; how many entries were checked; how many were
@@ -12,6 +12,7 @@
 -- Retry:     runs again, which is harmless
 local Auth = require('lib.auth')
 local Context = require('lib.context')
+local From10 = require('engine.upgrade.from_10')
 local From8 = require('engine.upgrade.from_8')
 local From9 = require('engine.upgrade.from_9')
 local From9Batches = require('engine.upgrade.from_9_batches')
@@ -20,7 +21,7 @@ local reject = require('lib.codec').reject
 
 local call = redis.call
 -- The order in which a profile stores the schema numbers.
-local RANKS = { [8] = 1, [809] = 2, [9] = 3, [910] = 4 }
+local RANKS = { [8] = 1, [809] = 2, [9] = 3, [910] = 4, [10] = 5, [1011] = 6 }
 
 local function finish(ctx)
   call('HSET', ctx.profile_key, 'schema', Limits.schema)
@@ -37,7 +38,9 @@ local STAGES = {
   keys_of_9 = { schema = 910, run = From9.convert_keys },
   held_queues = { schema = 910, run = From9.move_held_queues },
   batches = { schema = 910, run = From9Batches.convert },
-  finish = { schema = 910, run = finish },
+  finish_10 = { schema = 910, run = From10.begin },
+  begin_11 = { schema = 10, run = From10.begin },
+  finish = { schema = 1011, run = finish },
 }
 
 return function(keys, args)

@@ -20,6 +20,8 @@ _STAGES = {
     "keys_of_9": "keys checked",
     "held_queues": "waiting queues moved",
     "batches": "batches and their jobs checked",
+    "finish_10": "",
+    "begin_11": "",
 }
 
 
