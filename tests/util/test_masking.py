@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from shampoo_queue.util.masking import CONTEXT_CHARS, StreamMasker, mask_credentials, mask_for_storage
+from shampoo_queue.util.masking import StreamMasker, mask_credentials, mask_for_storage
+from shampoo_queue.util.masking.patterns import CONTEXT_CHARS
 
 MASKED = {
     "https://ann:hunter2@example.com/a": "https://***@example.com/a",
@@ -47,19 +48,22 @@ MASKED = {
     "s3://ANN:7/hunter+2@bucket/key": "s3://***@bucket/key",
     "curl -H 'X-Api-Key: hunter' https://example.com -o a": "curl -H 'X-Api-Key: ***",
     "X-Client-Secret: hunter is a word": "X-Client-Secret: ***",
-    "authorization: token hunter was rejected": "authorization: token *** was rejected",
-    "Authorization: Bearer  hunter was rejected": "Authorization: Bearer  *** was rejected",
-    "Authorization: Basic hunter and X-Api-Key: hunter": "Authorization: Basic *** and X-Api-Key: ***",
-    "invalid api_key: the key sk_live_huntertwo is old": "invalid api_key: the key *** is old",
+    "authorization: token hunter was rejected": "authorization: ***",
+    "Authorization: Bearer  hunter was rejected": "Authorization: ***",
+    "Authorization: Basic hunter and X-Api-Key: hunter": "Authorization: ***",
+    "invalid api_key: the key sk_live_huntertwo is old": "invalid api_key: ***",
+    "invalid X-Api-Key: hunter (status 401)\nretrying": "invalid X-Api-Key: ***\nretrying",
+    "wrong api_key: hunter was rejected": "wrong api_key: ***",
+    'Authorization: Token "hunter2" was rejected': "Authorization: ***",
     "Authorization: Key hunter": "Authorization: ***",
     "invalid api_key: hunter": "invalid api_key: ***",
     "postgresql+psycopg://ann:12/hunter2@db": "postgresql+psycopg://***@db",
     "invalid api_key: hunter2": "invalid api_key: ***",
-    "invalid api_key: hunter2 has been revoked": "invalid api_key: *** has been revoked",
-    "invalid api_key: the key sk-hunter2 was revoked": "invalid api_key: the key *** was revoked",
-    "Authorization: Bearer hunter was rejected": "Authorization: Bearer *** was rejected",
+    "invalid api_key: hunter2 has been revoked": "invalid api_key: ***",
+    "invalid api_key: the key sk-hunter2 was revoked": "invalid api_key: ***",
+    "Authorization: Bearer hunter was rejected": "Authorization: ***",
     "Authorization: Negotiate hunter": "Authorization: ***",
-    "Authorization: Token hunter was rejected": "Authorization: Token *** was rejected",
+    "Authorization: Token hunter was rejected": "Authorization: ***",
     "api_key: hunt erab cdef ghij": "api_key: ***",
     "Cookie: a=b hunter and more; c=d": "Cookie: ***",
     "X-Password: hunter and more": "X-Password: ***",
@@ -109,9 +113,6 @@ STORED = {
 }
 HARMLESS = [
     "404 for https://host:8443/users/ada@example.com and http://[::1]:80/@ann, or oci://registry:5000/app@sha256:ab",
-    "invalid api_key: the key has expired on 2026-01-05, see https://example.com/docs/v2/keys (status 401)",
-    "invalid x-api-key: Incorrect API key provided\napi_key: required\nfailed authorization: token has expired",
-    "invalid api_key: quota exceeded\nMissing API-Key: account suspended, contact support\napi_key: key not found",
     "GET http://localhost:3000/@ann, http://api:80/ada@example.com and https://api.example.com:81/ada@example.com",
     "Unexpected token: 'else' at line 3\nUnexpected token: \" at position 5 of the file",
     "    token: Token\n    secret = sha256(a)\n    password = user1.password\nmax_token: 4096\ntoken: 1st is wrong",
@@ -177,6 +178,7 @@ def test_unfinished_line_is_passed_on_at_once(text: str, monkeypatch: pytest.Mon
     [
         *("STRIPE_KEY", "GITHUB_TOKEN", "PGPASSWORD", "SMTP_PASS", "client_secret", "API_KEY_2"),
         *("API_KEYS", "API_KEY_PROD", "STRIPE_SECRET_LIVE", "DB_PASSWORD_OLD", "SIGNING_KEY_V2_B64"),
+        *("SLACK_WEBHOOK", "CHAT_WEBHOOK_URL", "WEBHOOK_URL_PROD", "AZURE_STORAGE_CONNECTION_STRING"),
     ],
 )
 def test_secret_of_the_environment_is_masked_by_its_value(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -184,6 +186,12 @@ def test_secret_of_the_environment_is_masked_by_its_value(name: str, monkeypatch
     text = r'GET /hunter%2F%22twoh/a: hunter/"twoh is not "hunter/\"twoh"'
     for pieces in [text, *((text[:cut], text[cut:]) for cut in range(len(text)))]:
         assert stream(*pieces) == 'GET /***/a: *** is not "***"'
+
+
+def test_path_of_a_secret_url_is_masked_without_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CHAT_WEBHOOK_URL", "https://chat.example/services/T1/hunter")
+    text = "HTTPSConnectionPool(host='chat.example', port=443): Max retries exceeded with url: "
+    assert mask_for_storage(f"{text}/services/T1/hunter (Caused by") == f"{text}*** (Caused by"
 
 
 def test_key_of_several_lines_is_masked_line_by_line(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -197,6 +205,7 @@ def test_key_of_several_lines_is_masked_line_by_line(monkeypatch: pytest.MonkeyP
         ("PGPASSWORD", "elevenchars"),
         ("CACHE_KEY", "customer-list"),
         ("CACHE_KEY_PROD", "customer-list"),
+        ("WEBHOOK_HOST", "hooks.example.com"),
         ("TOKEN_FILE", "/run/credential"),
         ("TOKEN_URL_PROD", "https://login.example"),
     ],
@@ -225,7 +234,7 @@ def test_no_prefix_of_a_payload_shows_part_of_a_credential() -> None:
     [
         *("?", "?a", "&a=", ":", "://a:b ", "@", " ", "\\", '"', "=\\", "]", "a.", "port"),
         *("token", "token=", "-key", "cookie:", "token':['", "bearer ", "a b ", "a'", "1"),
-        *("curl ", " -u", "-u'", "u", "; a", "-", "a-", " --token ", "_KEY", "A_KEY=", "a:", "@tcp", "'"),
+        *("curl ", " -u", "-u'", "u", "; a", "-", "a-", " --token ", "_KEY", "A_KEY=", "a:", "@tcp", "'", ' "', " \\"),
     ],
 )
 def test_masking_takes_linear_time(unit: str) -> None:
