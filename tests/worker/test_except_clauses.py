@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from contextvars import Context
 from typing import Any
 
+import anyio
 import pytest
 
 import shampoo_queue
@@ -67,6 +68,11 @@ async def group_of(*coroutines: Any) -> None:
     async with asyncio.TaskGroup() as group:
         for coroutine in coroutines:
             group.create_task(coroutine)
+
+
+async def in_anyio_group(function: Callable[[], Any] = arelease) -> None:
+    async with anyio.create_task_group() as group:
+        group.start_soon(function)
 
 
 async def in_task(coroutine: Any) -> None:
@@ -162,6 +168,12 @@ CANCELLED = [
     attempt("except Release", body="await asyncio.gather(arelease(), arelease())"),
     attempt("except* Release", body="await in_group()"),
     attempt("except* Release", body="await in_nested_group()"),
+    attempt("except* Release", body="await in_anyio_group()"),
+    attempt("except* Release", body="await in_anyio_group(now)"),
+    attempt("except* Release", body="await in_anyio_group(in_anyio_group)"),
+    attempt("except* Release", body="await in_anyio_group(in_group)"),
+    attempt("except* Release", body="await group_of(in_anyio_group())"),
+    attempt("except* Release", body="async with anyio.create_task_group() as group: group.start_soon(now)"),
     attempt("except Release", body=attempt("except Exception:\n    if yes: raise")),
     attempt("except Exception", body=SOMETIMES),
     attempt("except Release", body="filtered(passes=True)"),
@@ -218,6 +230,9 @@ SWALLOWED = [
     attempt("except Exception", body="await in_group()"),
     attempt("except Release", "except Exception", body="await in_group()"),
     attempt("except* Exception", body="await in_nested_group()"),
+    attempt("except* Exception", body="await in_anyio_group()"),
+    attempt("except Release", "except Exception", body="await in_anyio_group()"),
+    attempt("except* Release", body="await in_anyio_group(lambda: afiltered(now(), passes=False))"),
     attempt("except* Release", body="await asyncio.gather(arelease(), now(), return_exceptions=True)"),
     attempt("except* Release", body="await asyncio.gather(in_group(), return_exceptions=True)"),
     attempt("except* Release", body="await group_of(afiltered(now(), passes=False))"),
