@@ -233,6 +233,7 @@ def _default_content_type(fields: dict[str, Any]) -> str:
 @lru_cache(maxsize=32)  # keep the cache small, because a URI can be as long as a payload
 def _parse_uri(uri: str) -> tuple[Origin, str, str]:
     """Return the origin, the path with the query, and the percent-encoded credentials."""
+    uri = uri.strip()
     if not (uri.isascii() and uri.isprintable()) or " " in uri or "\\" in uri:
         raise BadPayload("uri must be visible ASCII without backslashes: use punycode and percent-encoding")
     parts = _URI.fullmatch(uri)

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shampoo_queue.pump.payload import BadPayload, Origin, parse
+from shampoo_queue.pump.payload import BadPayload, Origin, parse, parse_destination
 
 
 def make_payload(**fields: Any) -> str:
@@ -65,11 +65,15 @@ def test_custom_headers_are_kept_and_override_the_content_type() -> None:
         ("http://[::FFFF:7F00:1]/", Origin("http", "::ffff:7f00:1", 80), "/"),
         ("https://xn--mnchen-3ya.example:/a//b/../c", Origin("https", "xn--mnchen-3ya.example", 443), "/a//b/../c"),
         ("http://2130706433/%2e", Origin("http", "2130706433", 80), "/%2e"),
+        (" http://example.com/a?b\r\n", Origin("http", "example.com", 80), "/a?b"),
+        ("\t\u00a0http://example.com ", Origin("http", "example.com", 80), "/"),
     ],
 )
 def test_uri_is_split_without_normalizing_the_path(uri: str, origin: Origin, target: str) -> None:
     delivery = parse(make_payload(uri=uri))
     assert (delivery.origin, delivery.target) == (origin, target)
+    destination = parse_destination(uri, {})
+    assert (destination.origin, destination.target) == (origin, target)
 
 
 @pytest.mark.parametrize(
@@ -126,7 +130,7 @@ def test_huge_numbers_are_accepted() -> None:
         "http://example.com/a b",
         "http://example.com/\r\nX: y",
         "http://example.com\t/",
-        " http://example.com/",
+        " ",
         "http://user:secret@/",
         "http://user:se/cret@example.com/",
         "http://example.com\\@127.0.0.1/",
