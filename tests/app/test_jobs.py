@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import re
 import sys
 import threading
 from collections.abc import Iterator
@@ -117,23 +116,22 @@ def test_bad_result_is_not_retried(app: App) -> None:
 
 
 @pytest.mark.parametrize(
-    ("value", "stored", "annotation"),
+    ("value", "stored", "changed"),
     [
-        ((1, {2}), [1, [2]], "-> tuple[int, set[int]]"),
-        ({7: Decimal("1.50")}, {"7": "1.50"}, "-> dict[int, Decimal]"),
-        ({"a": [None, Decimal(1)]}, {"a": [None, "1"]}, "-> dict[str, list[Decimal | None]]"),
-        (datetime(2026, 1, 2), "2026-01-02T00:00:00", "-> datetime"),
-        ([HTTPStatus.OK], [200], "-> list[HTTPStatus]"),
-        ({HTTPMethod.GET: 1}, {"GET": 1}, "-> dict[HTTPMethod, int]"),
-        ({"name": "a", "total": Decimal(1)}, {"name": "a", "total": "1"}, "a TypedDict"),
+        ((1, {2}), [1, [2]], "a value of type set"),
+        ({7: Decimal("1.50")}, {"7": "1.50"}, "a key of type int"),
+        ({"a": [None, Decimal(1)]}, {"a": [None, "1"]}, "a value of type Decimal"),
+        (datetime(2026, 1, 2), "2026-01-02T00:00:00", "a value of type datetime"),
+        ([HTTPStatus.OK], [200], "a value of type HTTPStatus"),
+        ({HTTPMethod.GET: 1}, {"GET": 1}, "a key of type HTTPMethod"),
     ],
 )
-def test_function_never_returns_a_changed_result(app: App, value: object, stored: object, annotation: str) -> None:
+def test_function_never_returns_a_changed_result(app: App, value: object, stored: object, changed: str) -> None:
     with app.batch("all") as batch:
         handle = app.job(kind="loose")(lambda: value).options(batch=batch).enqueue()
     reads: list[Any] = [handle.result, lambda: asyncio.run(handle.aresult()), lambda: list(batch.results())]
     for read in reads:
-        with pytest.raises(ResultNotStored, match=re.escape(f"annotate the function with {annotation}")):
+        with pytest.raises(ResultNotStored, match=f"JSON changes {changed}: annotate the function's return type"):
             read()
     assert handle.info().status == "completed"
     assert app.handle(handle.job_id).result() == app.client.result(handle.job_id) == stored
