@@ -83,7 +83,7 @@ def _measure_enqueues(server: Server, engine: sa.Engine, count: int) -> Row:
 def _measure_sweep(server: Server, engine: sa.Engine, count: int) -> tuple[float, float]:
     """Leave rows, and have a new process send them. Return its rate and its peak memory."""
     with closing(App(server.url, outbox=engine)) as app:
-        (outbox,) = app.connection.transactions.list_outboxes()
+        (outbox,) = app.connection.outboxes.list_outboxes()
         rows = outbox.build_rows([PendingJob.prepare("left", {"order": order}) for order in range(count)])
         outbox.run(lambda tables: tables[0].add(rows))
         with ProcessPoolExecutor(1, get_context("spawn")) as process:

@@ -181,7 +181,7 @@ class App:
             retry_seconds=retry_seconds,
         )
         self.worker.enqueue_hooks = self.connection.enqueue_hooks
-        self.worker.sweeping = partial(sweeping, self.connection.transactions.list_outboxes)
+        self.worker.sweeping = partial(sweeping, self.connection.outboxes.list_outboxes)
         self.worker.list_child_hooks = self.connection.list_child_hooks
         self.worker.check_kinds = self._check_decorators
         if follows_project:

@@ -92,14 +92,14 @@ class Batch:
         self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         current_fill.set(self._outer_fill)
-        if error is None and not self._connection.transactions.defer_close(self.batch_id):
+        if error is None and not self._connection.batch_shipments.defer_close(self.batch_id):
             self._connection.client.batch_close(self.batch_id)
 
     async def __aexit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         current_fill.set(self._outer_fill)
-        if error is None and not await self._connection.transactions.adefer_close(self.batch_id):
+        if error is None and not await self._connection.batch_shipments.adefer_close(self.batch_id):
             await self._connection.async_client.batch_close(self.batch_id)
 
     def info(self) -> BatchInfo:
@@ -150,13 +150,13 @@ class Batch:
 
         If this process has enqueued jobs for it in a transaction, it closes only after they have been sent.
         """
-        if self._connection.transactions.defer_close(self.batch_id):
+        if self._connection.batch_shipments.defer_close(self.batch_id):
             return self.info()
         return self._connection.client.batch_close(self.batch_id)
 
     async def aclose(self) -> BatchInfo:
         """Like `close`, for asyncio."""
-        if await self._connection.transactions.adefer_close(await self._aensure_created()):
+        if await self._connection.batch_shipments.adefer_close(await self._aensure_created()):
             return await self.ainfo()
         return await self._connection.async_client.batch_close(await self._aensure_created())
 
@@ -179,7 +179,7 @@ class Batch:
             InvalidArgument: The caller is one of the batch's jobs, so it would wait for itself.
         """
         _refuse_own_job(self.batch_id)
-        self._connection.transactions.refuse_waiting(self.batch_id)
+        self._connection.batch_shipments.refuse_waiting(self.batch_id)
         if self._connection.inline:
             self._connection.inline.drain(until=self.batch_id)
             timeout = 0
@@ -189,7 +189,7 @@ class Batch:
         """Like `wait`, for asyncio."""
         batch_id = await self._aensure_created()
         _refuse_own_job(batch_id)
-        self._connection.transactions.refuse_waiting(batch_id)
+        self._connection.batch_shipments.refuse_waiting(batch_id)
         if self._connection.inline:
             await self._connection.inline.adrain(until=batch_id)
             timeout = 0

@@ -7,8 +7,9 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any, cast
 
+from shampoo_queue.app.batch_shipments import BatchShipments
 from shampoo_queue.app.django_tests import TEST_NAME, find_test_url, is_django_test, join_test
-from shampoo_queue.app.transactions import Transactions
+from shampoo_queue.app.transactions import OutboxRegistry
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment, job_profile, read_url
 from shampoo_queue.client.fallback import find_idle_queue, has_terminal
@@ -37,7 +38,8 @@ class LazyConnection:
         # The open (queue, default client) pairs. The key is the queue's class and `job_profile`, or a test's URL.
         self._opened: dict[tuple[type, str | None], tuple[Any, Any]] = {}
         self._isolates_tests = isolate_tests
-        self.transactions = Transactions(self, outbox)
+        self.outboxes = OutboxRegistry(self, outbox)
+        self.batch_shipments = BatchShipments(self.outboxes)
 
     @property
     def is_for_tests(self) -> bool:
@@ -140,7 +142,7 @@ class LazyConnection:
 
     def close(self) -> None:
         """Disconnect until the next use."""
-        self.transactions.close()
+        self.outboxes.close()
         while self._opened:
             _, (queue, _) = self._opened.popitem()
             _close(queue)

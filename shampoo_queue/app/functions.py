@@ -4,25 +4,26 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Self, Unpack, cast
 from uuid import UUID
 
+from shampoo_queue.app.batch_shipments import list_unsent, send_added, watch_batch
 from shampoo_queue.app.batches import Batch, resolve_batch
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.app.handles import JobHandle
 from shampoo_queue.app.json_format import Codec, UnknownArgument
-from shampoo_queue.app.own_batch import list_unsent, send_added, watch_batch
 from shampoo_queue.app.pending_handles import PendingHandle
-from shampoo_queue.app.transactions import Following
+from shampoo_queue.app.transactions import TransactionOptions
 from shampoo_queue.contract import JobCreateResult, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, ToolError
 from shampoo_queue.contract.habits import explain_missing
 from shampoo_queue.operations.calls.arguments import encode_job_options
-from shampoo_queue.outbox.shipment import Shipment, Transaction
+from shampoo_queue.operations.jobs.filling import find_fill
+from shampoo_queue.outbox.shipment import Shipment, TransactionAdapter
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.handlers import ExecutionOptions
 from shampoo_queue.worker.invoke import ensure_current_job
@@ -74,7 +75,7 @@ class JobFunction[**P, T, R]:
         self._function = function
         self._codec = Codec(function)
         self._options: dict[str, Any] = {}
-        self._following = Following()
+        self._transaction_options = TransactionOptions()
         self._pending_parents: list[PendingHandle[Any]] = []  # those in `after` and `after_any`
         self.kind = function.__name__ if kind is None else kind
         self.handler = _build_handler(function, self._codec, connection, policy)
@@ -115,7 +116,7 @@ class JobFunction[**P, T, R]:
             merged["batch_id"] = resolve_batch(merged.pop("batch"))
         job = copy(self)
         if "session" in merged or "on_commit" in merged:
-            job._following = self._following.take_options(merged)  # noqa: SLF001
+            job._transaction_options = self._transaction_options.take_options(merged)  # noqa: SLF001
         job._options = merged  # noqa: SLF001
         encode_job_options({name: merged[name] for name in merged.keys() - {"project", "lane_id"}})
         if "after" in options or "after_any" in options:
@@ -134,7 +135,7 @@ class JobFunction[**P, T, R]:
             >>> handle.info().status
             'queued'
         """
-        if transaction := self._connection.transactions.find(self._following):
+        if transaction := self._connection.outboxes.find_transaction(self._transaction_options):
             return self._add(transaction, [self.build_job(args, kwargs)])[0]
         for parent in self._pending_parents:
             parent.flush()
@@ -142,7 +143,7 @@ class JobFunction[**P, T, R]:
 
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Like `enqueue`, for asyncio."""
-        if transaction := await self._connection.transactions.afind(self._following):
+        if transaction := await self._connection.outboxes.afind_transaction(self._transaction_options):
             return (await self._aadd(transaction, [self.build_job(args, kwargs)]))[0]
         for parent in self._pending_parents:
             await parent.aflush()
@@ -156,7 +157,7 @@ class JobFunction[**P, T, R]:
             ToolError: The queue rejected a job. `error.result` has a handle or an error for each call.
         """
         jobs = self._build_calls(calls)
-        if jobs and (transaction := self._connection.transactions.find(self._following)):
+        if jobs and (transaction := self._connection.outboxes.find_transaction(self._transaction_options)):
             return self._add(transaction, jobs)
         for parent in self._pending_parents:
             parent.flush()
@@ -166,7 +167,7 @@ class JobFunction[**P, T, R]:
     async def aenqueue_many(self, calls: Calls) -> list[JobHandle[R]]:
         """Like `enqueue_many`, for asyncio."""
         jobs = self._build_calls(calls)
-        if jobs and (transaction := await self._connection.transactions.afind(self._following)):
+        if jobs and (transaction := await self._connection.outboxes.afind_transaction(self._transaction_options)):
             return await self._aadd(transaction, jobs)
         for parent in self._pending_parents:
             await parent.aflush()
@@ -181,21 +182,25 @@ class JobFunction[**P, T, R]:
         """Validate a call, and return it as the arguments of `Client.enqueue`."""
         return {"kind": self.kind, "payload": self._codec.encode_arguments(args, kwargs), **self._options}
 
-    def _add(self, transaction: Transaction, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
+    def _add(self, transaction: TransactionAdapter, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
         for parent in self._pending_parents:
             if parent.may_be_undone:
                 parent.info()  # raises `JobNotFound` now, because after the commit the row would stay for good
-        with self._connection.transactions.shipping(self._following, jobs) as shipment:
+        with self._shipping(jobs) as shipment:
             transaction.add(shipment)
         return self._to_pending_handles(shipment)
 
-    async def _aadd(self, transaction: Transaction, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
+    async def _aadd(self, transaction: TransactionAdapter, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
         for parent in self._pending_parents:
             if parent.may_be_undone:
                 await parent.ainfo()
-        with self._connection.transactions.shipping(self._following, jobs) as shipment:
+        with self._shipping(jobs) as shipment:
             await transaction.aadd(shipment)
         return self._to_pending_handles(shipment)
+
+    def _shipping(self, jobs: list[dict[str, Any]]) -> AbstractContextManager[Shipment]:
+        pending = self._connection.outboxes.prepare_jobs(jobs)
+        return self._connection.batch_shipments.tracking(self._transaction_options, pending, find_fill(self._options))
 
     def _to_pending_handles(self, shipment: Shipment) -> list[JobHandle[R]]:
         has_key = self._options.get("unique_key") is not None

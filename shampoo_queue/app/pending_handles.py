@@ -12,7 +12,7 @@ from shampoo_queue.contract import JobInfo
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, Unavailable
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import is_number
-from shampoo_queue.outbox.shipment import Shipment
+from shampoo_queue.outbox.shipment import Shipment, State
 from shampoo_queue.util.clock import now
 
 POLL_SECONDS = 0.25
@@ -37,7 +37,7 @@ class PendingHandle[R](JobHandle[R]):
     @property
     def may_be_undone(self) -> bool:
         """Whether its transaction has ended, and is not known to have committed."""
-        return self._shipment.is_open() is False and not self._shipment.is_committed
+        return self._shipment.state is State.ROLLED_BACK
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, JobHandle) and self.job_id == other.job_id
@@ -102,12 +102,12 @@ class PendingHandle[R](JobHandle[R]):
 
     def _may_have_row(self) -> bool:
         shipment = self._shipment
-        if shipment.is_open():
+        if shipment.state is State.OPEN:
             raise InvalidArgument(
                 f"job {self.job_id} is created when its transaction commits: use its handle after that, "
                 "or send it at once with options(on_commit=False)"
             )
-        return shipment.is_saved and not (shipment.is_sent or self._was_found)
+        return shipment.is_saved and not (shipment.state is State.SENT or self._was_found)
 
     def _stays_in_outbox(self, deadline: float, error_type: type[Exception]) -> bool:
         assert self._shipment.outbox
@@ -128,7 +128,7 @@ class PendingHandle[R](JobHandle[R]):
         try:
             yield
         except JobNotFound:
-            if self._was_found or self._shipment.is_sent:
+            if self._was_found or self._shipment.state is State.SENT:
                 raise
             causes = "its transaction has not committed, or retention has deleted it"
             if self._has_unique_key:

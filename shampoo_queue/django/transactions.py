@@ -23,8 +23,8 @@ NO_OUTBOX = (
 )
 
 
-class DjangoTransaction:
-    """The `Transaction` of this thread. Get it from `find_transaction`.
+class DjangoAdapter:
+    """The `TransactionAdapter` of this thread. Get it from `find_transaction`.
 
     Args:
         hooks: By the alias of each database in a transaction, what registers a callback for its commit.
@@ -36,33 +36,32 @@ class DjangoTransaction:
         self._is_test = is_test
 
     def add(self, shipment: Shipment, then: Callable[[], object] = lambda: None) -> None:
-        """See `Transaction.add`. ``then`` is called once the jobs are sent or left to the sweeps.
+        """See `TransactionAdapter.add`. ``then`` is called once the jobs are sent or left to the sweeps.
 
         Raises:
             ConfigurationError: Autocommit is off, and a database has no outbox.
         """
         outbox = shipment.outbox
-        shipment.writer_id = threading.get_ident()
         databases = [alias for alias in self._hooks if alias not in find_layout().replicas]
         saved = _save(outbox, shipment, databases) if outbox else []
         # Django calls nothing at a `commit()` with autocommit off, so the sweeps send such jobs.
         if any(_is_manual(connections[alias]) for alias in databases) and not self._is_test:
             if not (outbox and saved == databases):
                 raise ConfigurationError(NO_OUTBOX)
-            shipment.is_open = lambda: None
+            shipment.note_unknown(threading.get_ident())
             outbox.sweeper.wake_if_due()
             then()
             return
 
         def send() -> None:
-            shipment.is_committed = True
-            if outbox and saved:
-                shipment.is_sent = _send_saved(outbox, shipment.job_ids, databases, saved)
-            else:
+            shipment.note_ended(is_committed=True)
+            if not (outbox and saved):
                 shipment.create_unsaved(STORE.log)
+            elif _send_saved(outbox, shipment.job_ids, databases, saved):
+                shipment.note_sent()
             then()
 
-        shipment.is_open = self._after_commits(send)
+        shipment.note_open(threading.get_ident(), self._after_commits(send))
 
     async def aadd(self, shipment: Shipment) -> None:
         await sync_to_async(self.add)(shipment)
@@ -104,7 +103,7 @@ class DjangoTransaction:
         return lambda: any(starmap(is_open, list(waiting.items())))
 
 
-def find_transaction(*, is_test: bool, skips_test_case: bool = False) -> DjangoTransaction | None:
+def find_transaction(*, is_test: bool, skips_test_case: bool = False) -> DjangoAdapter | None:
     """Return this thread's open transactions, if it has any.
 
     Args:
@@ -127,7 +126,7 @@ def find_transaction(*, is_test: bool, skips_test_case: bool = False) -> DjangoT
                 hooks[connection.alias] = partial(_on_commit, connection)
         elif blocks:
             hooks[connection.alias] = partial(_on_commit, connection)
-    return DjangoTransaction(hooks, is_test=is_test) if hooks else None
+    return DjangoAdapter(hooks, is_test=is_test) if hooks else None
 
 
 def find_sync_caller() -> Callable[..., Any] | None:

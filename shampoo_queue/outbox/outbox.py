@@ -140,30 +140,6 @@ class Outbox:
 
         return self.run(send)
 
-    def close_after_rows(self, close: PendingJob, *, expects_rows: bool) -> bool:
-        """If a batch has rows, commit the request to close it behind them, and return True.
-
-        Unless it ``expects_rows``, a database that cannot be read counts as empty, because most batches use none.
-        """
-
-        def add(tables: Sequence[Table]) -> bool:
-            nonlocal expects_rows
-            for table in tables:
-                if table.exists() and table.read(1, batch_id=encode_id(close.batch_id)):
-                    expects_rows = True
-                    table.add(self.build_rows([close]))
-                    self.sweeper.wake()
-                    return True
-            return False
-
-        try:
-            return self.run(add)
-        except Exception as error:
-            if expects_rows:
-                raise
-            self.store.log.warning("closing a batch without looking for its jobs in the outbox: %s", describe(error))
-            return False
-
     def find(self, tables: Sequence[Table], table: Table, job_id: str) -> PendingJob | None:
         """Return a job that waits in one of the tables, or None."""
         if not (table.exists() and table.read(1, job_id=job_id)):

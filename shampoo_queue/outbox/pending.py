@@ -12,7 +12,6 @@ from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError, InvalidArgument, JobNotFound, RequestRejected
 from shampoo_queue.operations.calls.arguments import encode_payload, new_id
 from shampoo_queue.operations.jobs.creation import CREATE, derive_id, simplify_options
-from shampoo_queue.operations.jobs.filling import drop_fence
 from shampoo_queue.operations.outbox import SeededJob, create_seeded
 
 MIN_TTL_SECONDS = 0.001
@@ -88,11 +87,6 @@ class PendingJob(BaseModel):
     def parents(self) -> list[str]:
         """The IDs of the jobs and batches that it waits for."""
         return [*self.options.get("after", ()), *self.options.get("after_any", ())]
-
-    def join_fill(self, key: str, secret: str) -> None:
-        """Take a key from `Fill.take_key`, and an ID that is the same in each run of the filling job."""
-        self.fill = drop_fence(key)
-        self.id_seed = f"{secret} {self.fill}"
 
     def encode(self) -> str:
         """Return the job as JSON in ASCII, which every character set of a database can store."""

@@ -1,6 +1,7 @@
 """The jobs of one call on their way from a transaction to the queue, and what an adapter supplies for that."""
 
 from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from itertools import batched
 from typing import Protocol
 
@@ -12,8 +13,23 @@ from shampoo_queue.outbox.table import PAGE_ROWS
 from shampoo_queue.util.safe_logger import SafeLogger
 
 
+class State(Enum):
+    """How far a shipment has got."""
+
+    OPEN = auto()  # its transaction is open
+    UNKNOWN = auto()  # nothing reports the end of its transaction, so only its rows can tell
+    ROLLED_BACK = auto()  # its transaction has ended without reporting a commit, or never took it
+    COMMITTED = auto()  # its jobs may still be rows
+    SENT = auto()  # the queue has them all
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the transaction is known to have ended."""
+        return self not in (State.OPEN, State.UNKNOWN)
+
+
 class Shipment:
-    """The jobs of one call.
+    """The jobs of one call. An adapter reports what happens to them.
 
     Args:
         outbox: Where to save them. Without one, they are only kept in memory until the commit.
@@ -21,11 +37,7 @@ class Shipment:
 
     Attributes:
         duplicates: Those of the jobs that this process found to be duplicates.
-        is_open: Returns whether the transaction is still open, or None if nothing can tell. The adapter sets it.
-        writer_id: Tells apart the transactions that are open at the same time. The adapter sets it.
-        is_saved: Whether the transaction has their rows. The adapter sets it.
-        is_committed: Whether the transaction is known to have committed. The adapter sets it.
-        is_sent: Whether the queue is known to have them all.
+        writer_id: Tells apart the transactions that are open at the same time. None if no later job can join it.
     """
 
     def __init__(self, jobs: Sequence[PendingJob], outbox: Outbox | None, connect: Callable[[], Client]) -> None:
@@ -33,21 +45,49 @@ class Shipment:
         self.job_ids = [job.job_id for job in jobs]
         self.outbox = outbox
         self.duplicates = Duplicates()
-        self.is_open: Callable[[], bool | None] = lambda: False
-        self.writer_id = 0
-        self.is_saved = False
-        self.is_committed = False
-        self.is_sent = False
+        self.writer_id: int | None = None
+        self._is_open: Callable[[], bool] | None = None
+        self._state = State.ROLLED_BACK  # once the transaction is not open
         self._connect = connect
         self._parents = [watched_duplicates.get(parent) for job in jobs for parent in job.parents]
         for job_id, job in zip(self.job_ids, jobs, strict=True):
             if "unique_key" in job.options:
                 watched_duplicates[job_id] = self.duplicates
 
+    @property
+    def state(self) -> State:
+        """Its current state."""
+        is_open = self._is_open
+        return State.OPEN if is_open and is_open() else self._state
+
+    @property
+    def is_saved(self) -> bool:
+        """Whether the jobs were written as rows."""
+        return not self.jobs
+
     def note_saved(self) -> None:
         """Record that the transaction has the rows, and free the jobs, which a handle would keep in memory."""
-        self.is_saved = True
         self.jobs = []
+
+    def note_open(self, writer_id: int, is_open: Callable[[], bool]) -> None:
+        """Follow a transaction that reports its commit. If it ends without doing so, it was rolled back."""
+        self.writer_id = writer_id
+        self._is_open = is_open
+
+    def note_unknown(self, writer_id: int | None = None, is_open: Callable[[], bool] | None = None) -> None:
+        """Follow a transaction that does not report its commit, and perhaps not even whether it is open."""
+        self.writer_id = writer_id
+        self._state = State.UNKNOWN
+        self._is_open = is_open
+
+    def note_ended(self, *, is_committed: bool) -> None:
+        """Record the end of the transaction."""
+        self._state = State.COMMITTED if is_committed else State.ROLLED_BACK
+        self._is_open = None
+
+    def note_sent(self) -> None:
+        """Record that the queue has all the jobs of a committed shipment."""
+        self._state = State.SENT
 
     def create_unsaved(self, log: SafeLogger) -> None:
         """Create jobs that have no rows. Raises the first error, like `Client.enqueue`."""
@@ -66,11 +106,11 @@ class Shipment:
             log.exception("%s", message)
             error.add_note(message)
             raise
-        self.is_sent = True
+        self.note_sent()
 
 
-class Transaction(Protocol):
-    """The caller's open transaction."""
+class TransactionAdapter(Protocol):
+    """The caller's open transaction, in one database library."""
 
     def add(self, shipment: Shipment) -> None:
         """Save the jobs in the transaction if they have an outbox, and send them after its commit."""

@@ -25,8 +25,8 @@ from shampoo_queue.sqlalchemy.tables import OUTBOX, SqlTable
 _checked_stores: WeakSet[SqlStore] = WeakSet()  # those whose tables are known to exist
 
 
-class SessionFollower:
-    """The `Transaction` of a session, or of the current one of a scoped session.
+class SessionAdapter:
+    """The `TransactionAdapter` of a session, or of the current one of a scoped session.
 
     Raises:
         InvalidArgument: It is no session.
@@ -118,9 +118,8 @@ class _Waiting:
         self._shipments.setdefault(id(transaction), []).append(shipment)
         if shipment.outbox and connection:
             self._engines[shipment.outbox] = connection.engine, ref(connection)
-        shipment.writer_id = id(self)
         alive = ref(self)
-        shipment.is_open = lambda: alive() is not None
+        shipment.note_open(id(self), lambda: alive() is not None)
 
     def _note_commit(self, _session: Session) -> None:
         self._is_committed = True  # of the transaction or savepoint that ends next
@@ -137,8 +136,7 @@ class _Waiting:
             self._shipments.setdefault(id(parent), []).extend(shipments)
             return
         for shipment in shipments:
-            shipment.is_committed = is_committed
-            shipment.is_open = lambda: False
+            shipment.note_ended(is_committed=is_committed)
         if is_committed:
             for outbox, group in groupby(shipments, attrgetter("outbox")):
                 self._send(outbox, list(group))
@@ -153,7 +151,7 @@ class _Waiting:
         if (connection := find_connection()) and (outer := connection.get_transaction()):
             # The session has only joined this transaction, which may still roll back.
             for shipment in shipments:
-                shipment.is_open = partial(_is_active, ref(outer))
+                shipment.note_unknown(is_open=partial(_is_active, ref(outer)))
             outbox.sweeper.wake()
             return
         assert isinstance(outbox.store, SqlStore)
@@ -164,8 +162,9 @@ class _Waiting:
         except Exception as error:
             outbox.leave(error)
             return
-        for shipment in shipments:
-            shipment.is_sent = is_sent
+        if is_sent:
+            for shipment in shipments:
+                shipment.note_sent()
 
 
 def _is_active(find_transaction: ref[sa.RootTransaction]) -> bool:

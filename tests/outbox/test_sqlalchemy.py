@@ -144,7 +144,7 @@ def pass_time(engine: sa.Engine, **duration: float) -> None:
 
 
 def sweep(shop: Shop) -> None:
-    (outbox,) = shop.app.connection.transactions.list_outboxes()
+    (outbox,) = shop.app.connection.outboxes.list_outboxes()
     outbox.sweep(timedelta())
 
 

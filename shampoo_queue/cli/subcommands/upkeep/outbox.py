@@ -36,7 +36,7 @@ def outbox(target: str, discard: str | None, adopt: bool) -> None:
         raise InvalidArgument("--discard needs a whole job ID, as this command lists it")
     export_connection()
     app = load_worker(target)
-    outboxes = app.connection.transactions.list_outboxes() if isinstance(app, App) else []
+    outboxes = app.connection.outboxes.list_outboxes() if isinstance(app, App) else []
     if not outboxes:
         raise ConfigurationError("this app has no outbox: use App(outbox=engine), or set up Django in its module")
     if discard is not None:
