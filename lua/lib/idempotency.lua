@@ -9,6 +9,9 @@
 --
 -- A create also stores its line in the bucket `new-<hash>`, for a day. Other calls cannot push it out of there. The
 -- line in `ids-<hash>` stays, because that is where a call of another tool looks for it.
+--
+-- Up to schema 10, every digest covered the holder. Such a line can outlast an upgrade, so a call may send
+-- `<digest>,<digest with its holder>`. A line matches either, and the first is stored.
 local Limits = require('limits')
 local int = require('lib.codec').int
 
@@ -43,7 +46,7 @@ end
 local function find_in_bucket(ctx, bucket)
   for request_id, expires_at, digest, result in bucket.text:gmatch('(%S+) (%d+) (%S+) ([^\n]*)\n') do
     if request_id == ctx.request_id and tonumber(expires_at) > ctx.now then
-      return result, digest ~= ctx.digest
+      return result, digest ~= ctx.digest and digest ~= ctx.holder_digest
     end
   end
 end
@@ -65,6 +68,7 @@ function Idempotency.lookup(ctx, creates)
     end
     return nil
   end
+  ctx.digest, ctx.holder_digest = match(ctx.digest, '^([^,]*),?(.*)')
   if creates then
     ctx.create_bucket = read_bucket(ctx, 'new' .. sub(slot, #'ids-'))
     local result, is_reused = find_in_bucket(ctx, ctx.create_bucket)

@@ -246,7 +246,7 @@ class Authenticator:
         principal = identity.principal
         if principal not in self._request_ids:
             self._request_ids[principal] = RequestIds()
-        # Use an empty holder instead of this process's name. The holder is part of the call's digest, which must match
+        # Use an empty holder instead of this process's name. The holder is part of a claim's digest, which must match
         # when a retry arrives at another server process.
         caller = Caller(token or identity.client_id, "", self._request_ids[principal], principal=identity.client_id)
         record_failure = partial(self._record_failure, token or identity)

@@ -130,7 +130,10 @@ def assert_idempotent(
     for other in others:
         rejected(queue, "request_id_reused", client.call, tool, other, request_id="again")
     rejected(queue, "request_id_reused", client.call, tool, arguments, request_id="again", fence=7)
-    rejected(queue, "request_id_reused", client.call, tool, arguments, request_id="again", holder="another")
+    if tool == "job_claim":
+        rejected(queue, "request_id_reused", client.call, tool, arguments, request_id="again", holder="another")
+    else:
+        assert client.call(tool, arguments, request_id="again", holder="another") == first
     for name, call in _OTHER_CALLS.items():
         if name != tool:
             rejected(queue, "request_id_reused", client.call, name, call, request_id="again")

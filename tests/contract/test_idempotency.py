@@ -68,6 +68,34 @@ def test_generated_id_is_stored_for_a_minute_and_then_finds_its_job(queue: Queue
     assert create_with_id(conductor, "~abcdefghij-_.0.1") == (job_id, True)
 
 
+def test_only_a_claim_needs_the_same_holder(queue: Queue) -> None:
+    call = queue.principal("c", PROJECT, conductor=True).call
+    first = call("job_create", CREATE, request_id="create", holder="host/100")
+    assert call("job_create", CREATE, request_id="create", holder="host/101") == first
+    assert call("job_claim", request_id="claim", holder="host/100")["job_id"] == first["job_id"]
+    rejected(queue, "request_id_reused", call, "job_claim", {}, request_id="claim", holder="host/101")
+
+
+def test_generated_id_finds_its_job_for_another_holder(queue: Queue) -> None:
+    create = partial(queue.principal("c", PROJECT, conductor=True).call, "job_create", CREATE)
+    first = create(request_id="~abcdefghij-_.0.1", holder="host/100")
+    queue.command("DEL", queue.key("replay", "abcdefghij-_.0", "c"))
+    assert create(request_id="~abcdefghij-_.0.1", holder="host/101") == first
+
+
+@single_backend
+def test_record_whose_digest_covers_the_holder_is_still_replayed(queue: Queue) -> None:
+    create = partial(queue.principal("c", PROJECT, conductor=True).call, "job_create", request_id="order-17")
+    first = create(CREATE, holder="web")
+    for name in ("ids-2e2", "new-2e2"):
+        key = queue.key("replay", name, "c")
+        request_id, expiry, _digest, result = queue.command("GET", key).decode().split(" ", 3)
+        digest = "316d6a0a9e40022f6bf4b840"  # what 3.0.0 stored for this call
+        queue.command("SET", key, " ".join([request_id, expiry, digest, result]), "KEEPTTL")
+    assert create(CREATE, holder="web") == first
+    rejected(queue, "request_id_reused", create, CREATE | {"kind": "other"}, holder="web")
+
+
 def test_generated_id_can_be_passed_back(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     first = conductor.job_create(**CREATE)

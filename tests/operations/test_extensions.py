@@ -207,10 +207,10 @@ def test_every_write_is_applied_once_per_request_id(queue: Queue, clock: Clock) 
     def call_twice(tool: str, **arguments: Any) -> Any:
         first, events = boss.call(tool, arguments, request_id=tool), queue.events()
         clock.advance(1)
-        again = boss.call(tool, arguments, request_id=tool)
+        again = boss.call(tool, arguments, request_id=tool, holder="restarted")
         assert again == first and again.meta.replayed and queue.events() == events
         with pytest.raises(errors.RequestIdReused):
-            boss.call(tool, arguments, request_id=tool, holder="other")
+            boss.call("job_claim", request_id=tool)
         jsonschema.validate(first, closed_schema(tool))
         tested.add(tool)
         return first

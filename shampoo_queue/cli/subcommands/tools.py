@@ -143,7 +143,7 @@ def _call_options(*, hide_fence: bool = False) -> list[click.Parameter]:
     return [
         *caller_options(default_holder="HOST/cli"),
         SharedOption("--args", "arguments", metavar="JSON", help="All arguments as one JSON object ('-' reads stdin)."),
-        SharedOption("--request-id", metavar="ID", help="Idempotency key. Retry with the same id and holder."),
+        SharedOption("--request-id", metavar="ID", help="Idempotency key. Retry with the same id."),
         SharedOption("--fence", metavar="NUMBER", hidden=hide_fence, help="Fencing token of the claim to act on."),
         SharedOption("--meta", is_flag=True, help="Print {result, meta}, with the fence and request id in meta."),
     ]
@@ -173,8 +173,8 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     fence: Any = None
     if invocation.fence is not None:
         fence = parse_int(invocation.fence)
-    # Leave the process ID out of the default holder name. A retry with --request-id runs in a new process, but must use
-    # the same holder.
+    # Leave the process ID out of the default holder name. A claim that is retried with --request-id runs in a new
+    # process, but must have the same holder.
     holder = invocation.environment.holder or f"{socket.gethostname()[:100]}/cli"
     client = connect_client(options.get("project") if tool.name in (*CREATORS, "quorum_open") else None)
     if tool.name in CREATORS and all(arguments.get(name) is None for name in ("project", "lane_id", "batch_id")):

@@ -135,6 +135,11 @@ def slot_of(request_id: str) -> str:
     return f"ids-{bucket:03x}"
 
 
+def is_bucket(slot: str) -> bool:
+    """Return whether a result of `slot_of` is for request IDs that callers choose."""
+    return len(slot) == len("ids-000")
+
+
 def call_digest(*parts: Any) -> str:
     """Hash a call, so that the server can distinguish a retry from a different call with the same request ID."""
     return hashlib.blake2b(orjson.dumps(parts, option=orjson.OPT_SORT_KEYS), digest_size=12).hexdigest()

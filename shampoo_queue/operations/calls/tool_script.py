@@ -24,6 +24,7 @@ from shampoo_queue.operations.calls.request_ids import (
     Reservation,
     call_digest,
     check_request_id,
+    is_bucket,
     is_final,
     is_generated,
     slot_of,
@@ -45,6 +46,8 @@ class ToolScript[R: ToolReply]:
     idempotent_with_fence: ClassVar[bool] = False
     # Whether the tool ends or renews a claim. If so, a call without a fence sends the one that the caller remembers.
     acts_on_claim: ClassVar[bool] = False
+    # Whether the tool starts a claim. If so, only its holder may repeat a call, or two processes would run one job.
+    claims: ClassVar[bool] = False
     # Whether the tool creates a job. If so, `run` passes `encode` the arguments `id_seed`, `age_ms` and `trace`, which
     # is any trace context and the fields of enqueue hooks.
     creates_job: ClassVar[bool] = False
@@ -63,6 +66,15 @@ class ToolScript[R: ToolReply]:
     def identify(self, arguments: Fields) -> Fields:
         """Return the arguments that a retry must repeat."""
         return arguments
+
+    def _digest(self, arguments: Fields, holder: str, slot: str) -> str:
+        identity = self.identify(arguments)
+        if self.claims:
+            return call_digest(self.tool.name, holder, identity)
+        digest = call_digest(self.tool.name, "", identity)
+        if holder and is_bucket(slot):  # a bucket may have records from before an upgrade; see idempotency.lua
+            return f"{digest},{call_digest(self.tool.name, holder, identity)}"
+        return digest
 
     def needs_conductor(self, arguments: Fields) -> bool:
         """Return whether only a conductor may make this call."""
@@ -135,7 +147,7 @@ class ToolScript[R: ToolReply]:
             if not self.tool.writes or (reservation and is_harmless):
                 header = CallHeader(caller.identity, holder, request_id)
             else:
-                digest = call_digest(self.tool.name, holder, self.identify(fields))
+                digest = self._digest(fields, holder, slot)
                 header = CallHeader(caller.identity, holder, request_id, slot, digest)
             if self.acts_on_claim and "fence" not in fields:
                 # This is not in the digest, so that a retry is the same call after the fence has been forgotten.

@@ -114,6 +114,8 @@ class _Claim(ToolScript[JobClaimResult]):
     register if no job is claimable.
     """
 
+    claims = True
+
     def validate(self, arguments: Any) -> dict[str, Any]:
         return {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
 

@@ -49,7 +49,9 @@ class Model(Retention):
         require(client_id in self.principals and self.principals[client_id].live, "unauthenticated")
         self.client_id, self.principal, self.fence, self.new_id = client_id, self.principals[client_id], fence, new_id
         self.options = {"holder": holder} | ({"request_id": request_id} if request_id else {})
-        call = (holder, tool, fence, {"lease_seconds": 300, **fields} if tool == "job_claim" else fields)
+        call = ("", tool, fence, fields)
+        if tool == "job_claim":
+            call = (holder, tool, fence, {"lease_seconds": 300, **fields})
         key = (client_id, request_id or "")
         for records in (self.create_records if tool in CREATES else {}, self.idempotency_records):
             expires_at, original_call, original = records.get(key, (0, None, None))
