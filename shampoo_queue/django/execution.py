@@ -40,10 +40,10 @@ from shampoo_queue.django.payloads import (
 from shampoo_queue.django.policies import list_cron_tasks, pick
 from shampoo_queue.util.shortening import format_traceback, summarize_error
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result, Suspended, django_connections
+from shampoo_queue.worker.decisions.exceptions import mark_implicit
 from shampoo_queue.worker.handler_results import trim_traceback
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.invoke import call_unwrapping
-from shampoo_queue.worker.job import mark_implicit
 
 DEFAULT_QUEUE = "default"
 UNAVAILABLE_DELAY_SECONDS = 1.0
@@ -199,7 +199,7 @@ def run_task(job: Job) -> Result:
     except Defer, Fail, Release, Lost, Suspended:
         raise
     except BaseException as error:
-        if job._lease_handle.async_calls.is_leaving:  # noqa: SLF001 - a cancellation or a group stands for `Suspended`
+        if job._async_calls.is_leaving:  # noqa: SLF001 - a cancellation or a group stands for `Suspended`
             raise Suspended from error
         options = backend.config.for_task(result.task.module_path)
         attempts = min(options.get("max_attempts", 1), job.max_attempts)

@@ -8,7 +8,7 @@ from shampoo_queue.contract import AttemptError, JobInfo
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.util.jitter import uniform
 from shampoo_queue.worker import Defer, Job
-from shampoo_queue.worker.job import DeferInPlace
+from shampoo_queue.worker.decisions.exceptions import DeferInPlace
 
 RATE_LIMIT_GRACE = timedelta(hours=24)
 MIN_RATE_LIMIT_SECONDS = 1.0

@@ -24,7 +24,8 @@ from shampoo_queue.util.git import GitError, check_branch, check_ref, check_repo
 from shampoo_queue.util.jitter import uniform
 from shampoo_queue.util.process_tree import is_running, list_session
 from shampoo_queue.util.reading import read_marker
-from shampoo_queue.worker.job import Defer, Fail, Job
+from shampoo_queue.worker.decisions.exceptions import Defer, Fail
+from shampoo_queue.worker.job import Job
 
 # If this worker may not fetch a job's repository, it defers the job for a random time in this range. The delay exceeds
 # an idle worker's poll interval. With a shorter delay, this same worker would keep claiming the job.

@@ -17,8 +17,9 @@ from shampoo_queue.shell.ignored import IgnoreRules, NewFiles
 from shampoo_queue.shell.leftovers import commit_leftovers
 from shampoo_queue.util.git import CHECKOUT_SETTINGS, Git, GitError, is_commit_id, without_location
 from shampoo_queue.util.reading import Unreadable, read_bytes
+from shampoo_queue.worker.decisions.exceptions import Defer, Release
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
-from shampoo_queue.worker.job import Defer, Job, Release
+from shampoo_queue.worker.job import Job
 
 FETCH_DELAY_SECONDS = 10.0
 PUSH_DELAYS_SECONDS = (0.5, 2.0)

@@ -10,12 +10,12 @@ Start it with ``shampoo work MODULE:worker --as PRINCIPAL`` or ``worker.run(sham
 ``shampoo_queue.worker``. For the internals, start with `shampoo_queue.worker.state.machine`.
 """
 
+from shampoo_queue.worker.decisions.exceptions import Defer, Fail, Lost, Release, Suspended
 from shampoo_queue.worker.handlers import HandlerOptions
 from shampoo_queue.worker.hooks import JobResult, WorkerFailed
 from shampoo_queue.worker.invoke import current_job
-from shampoo_queue.worker.job import Defer, Fail, Job, Lost, Release, Result
+from shampoo_queue.worker.job import Job, Result
 from shampoo_queue.worker.telemetry import RunningJob, Stats
-from shampoo_queue.worker.values import Suspended
 from shampoo_queue.worker.worker import Worker
 
 __all__ = [

@@ -23,18 +23,18 @@ from shampoo_queue.operations.schedules import fire_schedules
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.storage.protocol import Command, run_step
 from shampoo_queue.transport import scripts
+from shampoo_queue.worker.decisions.exceptions import Suspended, flatten_group
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler, list_max_attempts
+from shampoo_queue.worker.handles.inline import InlineLeaseHandle
+from shampoo_queue.worker.handles.worker import find_running_loop
 from shampoo_queue.worker.hooks import Hooks, JobResult
-from shampoo_queue.worker.inline_lease import InlineLeaseHandle
 from shampoo_queue.worker.inline_loops import Loops
 from shampoo_queue.worker.invoke import invoke, invoke_async
-from shampoo_queue.worker.job import Job, flatten_group
-from shampoo_queue.worker.lease_handle import find_running_loop
+from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.runtime.project_scope import is_several
 from shampoo_queue.worker.runtime.reporter import call_hook
 from shampoo_queue.worker.telemetry import log, log_failure, warn_of_past_delay
-from shampoo_queue.worker.values import Suspended
 
 MAX_SKIPS = 1000
 MAX_SKIP_WHILE_RUNNING_MS = limit("lease_max") * 1000 // 2

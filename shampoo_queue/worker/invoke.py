@@ -6,9 +6,10 @@ from contextvars import ContextVar
 from typing import Any
 
 from shampoo_queue.worker import django_connections
+from shampoo_queue.worker.decisions.exceptions import record_decision, stray_decisions
 from shampoo_queue.worker.decisions.swallowed import DecisionScope
 from shampoo_queue.worker.hooks import Middleware
-from shampoo_queue.worker.job import Job, record_decision, stray_decisions
+from shampoo_queue.worker.job import Job
 
 _current_job: ContextVar[Job] = ContextVar("job")  # `invoke` need not reset it: each job runs in a new context
 

@@ -127,7 +127,7 @@ def test_nothing_is_sent_once_the_lease_has_expired(
         # Only the handler sees the jump, as if it were the first thread to run after a suspension.
         handler = threading.get_ident()
         monkeypatch.setattr(
-            "shampoo_queue.worker.lease_handle.now", lambda: now() + 300 * (threading.get_ident() == handler)
+            "shampoo_queue.worker.handles.worker.now", lambda: now() + 300 * (threading.get_ident() == handler)
         )
         return await resolve_to_loopback(host, port)
 

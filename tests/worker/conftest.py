@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.worker import lease_handle, telemetry
+from shampoo_queue.worker import telemetry
+from shampoo_queue.worker.handles import worker as lease_handle
 from shampoo_queue.worker.pools import processes
 from shampoo_queue.worker.runtime import dispatcher, profile_run, queue_calls, reporter
 from shampoo_queue.worker.state import machine

@@ -12,7 +12,7 @@ import pytest
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import Denied, InvalidArgument, JobAlreadyTerminal, JobNotFound, LeaseExpired
 from shampoo_queue.worker import Job, Worker, current_job
-from shampoo_queue.worker.job import LeaseHandle
+from shampoo_queue.worker.lease_handle import LeaseHandle
 from tests.support.cli import Cli
 from tests.support.servers import wait_until
 from tests.worker.helpers import Harness, WorkerClock, each_pool

@@ -14,7 +14,9 @@ import pytest
 from shampoo_queue import errors
 from shampoo_queue.operations.jobs.values import save_text
 from shampoo_queue.storage.protocol import Operation
-from shampoo_queue.worker import Defer, Job, Lost, Suspended, Worker, claim_handle, lease_handle
+from shampoo_queue.worker import Defer, Job, Lost, Suspended, Worker
+from shampoo_queue.worker.handles import claim as claim_handle
+from shampoo_queue.worker.handles import worker as lease_handle
 from tests.support.servers import wait_until
 from tests.worker import resuming
 from tests.worker.helpers import Harness, each_pool

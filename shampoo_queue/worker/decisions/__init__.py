@@ -1,1 +1,1 @@
-"""Find out whether a handler has cancelled a `Fail`, `Release` or `Defer`, or swallowed it. Start with `swallowed`."""
+"""`Fail`, `Release` and `Defer`, and whether a handler has cancelled or swallowed one. Start with `swallowed`."""

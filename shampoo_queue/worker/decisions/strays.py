@@ -6,7 +6,7 @@ frame that catches it leads back to that job. A finished coroutine's frame leads
 
 from types import FrameType
 
-from shampoo_queue.worker.job import Decision, stray_decisions
+from shampoo_queue.worker.decisions.exceptions import Decision, stray_decisions
 
 
 def take_caught_under(caller: FrameType) -> list[Decision]:

@@ -9,23 +9,25 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import NamedTuple
 
+from shampoo_queue.util.safe_logger import SafeLogger
 from shampoo_queue.worker.decisions import strays
 from shampoo_queue.worker.decisions.except_clauses import Catch, classify_catch
-from shampoo_queue.worker.decisions.tasks import Link, trace_route
-from shampoo_queue.worker.job import (
+from shampoo_queue.worker.decisions.exceptions import (
     DEFER_SECONDS,
     Decision,
     choose_decision,
     find_decision,
     flatten_group,
     list_causes,
-    log,
     record_decision,
     stray_decisions,
 )
+from shampoo_queue.worker.decisions.tasks import Link, trace_route
 
 # A job that catches decisions in a loop must not keep them all, because each holds the frames of its traceback.
 MAX_DECISIONS = 1000
+
+log = SafeLogger("shampoo_queue.worker")
 
 
 class _Created(NamedTuple):

@@ -6,9 +6,9 @@ from contextlib import contextmanager, suppress
 from contextvars import Context
 
 from shampoo_queue.worker.handler_results import HandlerResult
+from shampoo_queue.worker.handles.worker import begin
 from shampoo_queue.worker.hooks import Hooks, use_job_profile
 from shampoo_queue.worker.invoke import invoke_async
-from shampoo_queue.worker.lease_handle import begin
 from shampoo_queue.worker.pools import OnFinished, Pool, exit_if_forked
 from shampoo_queue.worker.state.leases import Lease
 

@@ -7,8 +7,8 @@ from contextvars import Context
 from queue import SimpleQueue
 
 from shampoo_queue.worker.handler_results import HandlerResult
+from shampoo_queue.worker.handles.worker import begin
 from shampoo_queue.worker.invoke import invoke
-from shampoo_queue.worker.lease_handle import begin
 from shampoo_queue.worker.pools import OnFinished, Pool, exit_if_forked
 from shampoo_queue.worker.state.leases import Lease
 

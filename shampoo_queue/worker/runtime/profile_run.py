@@ -18,8 +18,8 @@ from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.waiting import new_waiter
 from shampoo_queue.operations.jobs.workers import remove_worker, send_heartbeat
 from shampoo_queue.util.clock import now
+from shampoo_queue.worker.handles.worker import WorkerLeaseHandle
 from shampoo_queue.worker.job import Job
-from shampoo_queue.worker.lease_handle import WorkerLeaseHandle
 from shampoo_queue.worker.runtime.helper_threads import PeriodicThread
 from shampoo_queue.worker.runtime.project_scope import ProjectScope, is_several
 from shampoo_queue.worker.runtime.queue_calls import Post, QueueCalls

@@ -12,10 +12,11 @@ from typing import Any, NamedTuple
 from shampoo_queue.contract import JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import CallError, JobNotClaimed, LeaseExpired
 from shampoo_queue.util.jitter import uniform
+from shampoo_queue.worker.decisions.exceptions import Lost
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Middleware
-from shampoo_queue.worker.job import Job, Lost
+from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.log_buffer import LogBuffer
 
 REVIEW_SECONDS = 0.25  # the longest interval between checks of the leases, for example for new progress to send

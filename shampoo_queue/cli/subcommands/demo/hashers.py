@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from shampoo_queue.cli.hosting.supervisor import Child
-from shampoo_queue.worker.job import Fail, Job
+from shampoo_queue.worker.decisions.exceptions import Fail
+from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.worker import Worker
 
 KIND = "hash"

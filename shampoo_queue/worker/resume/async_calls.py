@@ -7,7 +7,8 @@ from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
-from shampoo_queue.worker.values import Suspended, ValueChannel
+from shampoo_queue.worker.decisions.exceptions import Suspended
+from shampoo_queue.worker.lease_handle import LeaseHandle
 
 # The calls that the current code is inside of. A step's function may make calls of its own.
 _enclosing_calls: ContextVar[tuple[Future[None], ...]] = ContextVar("enclosing_calls", default=())
@@ -20,7 +21,7 @@ class AsyncCalls:
         is_leaving: Whether one of them has been suspended.
     """
 
-    def __init__(self, channel: ValueChannel) -> None:
+    def __init__(self, channel: LeaseHandle) -> None:
         self._channel = channel
         self._unfinished: set[Future[None]] = set()
         self.is_leaving = False

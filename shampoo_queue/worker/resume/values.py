@@ -12,37 +12,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_delay
 from shampoo_queue.operations.jobs.values import check_value_name, encode_plain
-
-
-class Suspended(BaseException):
-    """Leaves a handler whose job goes back to the queue, to wait for a message or because its worker is stopping.
-
-    Raised by `Job.receive`, `Job.save` and `Job.step`. It is no `Exception`, so that ``except Exception`` lets it pass.
-    Catching it changes nothing: the job still goes back, without using an attempt.
-    In a task that an async handler has started, those calls cancel that task and the handler instead.
-    """
-
-
-class ValueChannel:
-    """The calls that reach a job's stored values. This base class serves jobs without a queue, and stores nothing."""
-
-    def load_values(self) -> dict[str, str]:
-        """Return the JSON of all that is stored, by names such as ``step:quote``."""
-        return {}
-
-    def store_value(self, name: str, text: str, is_step: bool) -> None:
-        """Store some JSON."""
-
-    def receive_message(self, name: str, timeout_seconds: float | None) -> str | None:
-        """Return a message's JSON, or None after its timeout. Otherwise raise `Suspended`."""
-        raise RuntimeError("job.receive() needs a queue: enqueue the job, in a test within app.testing()")
-
-    def check_run(self, is_safe_point: bool) -> None:
-        """Raise `Suspended` or `Lost` if the run must end here. A stopping worker ends it only at a safe point."""
-
-    def find_task(self) -> asyncio.Task[Any] | None:
-        """Return the task of an async handler."""
-        return None
+from shampoo_queue.worker.lease_handle import LeaseHandle
 
 
 class RunValues:
@@ -51,7 +21,7 @@ class RunValues:
     That copy stays right, because only the job's current claim can write, and a message never changes.
     """
 
-    def __init__(self, channel: ValueChannel) -> None:
+    def __init__(self, channel: LeaseHandle) -> None:
         self._channel = channel
         self._texts: dict[str, str] = {}
         self._lock = threading.Lock()

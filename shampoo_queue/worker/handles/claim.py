@@ -8,9 +8,9 @@ from typing import Any, NoReturn
 from shampoo_queue.contract.errors import JobAlreadyTerminal, JobNotClaimed, JobNotFound, LeaseExpired, Unauthenticated
 from shampoo_queue.operations.jobs.values import load_texts, receive_text, save_text
 from shampoo_queue.storage.protocol import Operation
+from shampoo_queue.worker.decisions.exceptions import Lost, Suspended
 from shampoo_queue.worker.handler_results import HandlerResult
-from shampoo_queue.worker.job import LeaseHandle, Lost
-from shampoo_queue.worker.values import Suspended
+from shampoo_queue.worker.lease_handle import LeaseHandle
 
 CLAIM_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired, Unauthenticated)  # these lose the job
 

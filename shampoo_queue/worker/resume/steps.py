@@ -10,7 +10,7 @@ from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached, QuotaExceeded
 from shampoo_queue.operations.jobs.filling import current_step
 from shampoo_queue.serialization.returns import Unconvertible, find_format
-from shampoo_queue.worker.values import RunValues
+from shampoo_queue.worker.resume.values import RunValues
 
 
 class Step:

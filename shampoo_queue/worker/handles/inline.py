@@ -10,12 +10,11 @@ from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import Progress
 from shampoo_queue.storage.protocol import Operation
-from shampoo_queue.worker.claim_handle import CLAIM_ERRORS, ClaimHandle
+from shampoo_queue.worker.decisions.exceptions import Lost, Suspended
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.job import Lost
-from shampoo_queue.worker.lease_handle import require_no_loop
+from shampoo_queue.worker.handles.claim import CLAIM_ERRORS, ClaimHandle
+from shampoo_queue.worker.handles.worker import require_no_loop
 from shampoo_queue.worker.log_buffer import LogBuffer
-from shampoo_queue.worker.values import Suspended
 
 
 class InlineLeaseHandle(ClaimHandle):
