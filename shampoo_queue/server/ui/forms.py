@@ -35,7 +35,7 @@ async def submit(page: Page, form: Form, action: Action, path_params: Mapping[st
         if not outcome.is_refusal:
             return outcome
         typed = {name: read_text(form, name)[: limit("note")] for name in _TYPED_FIELDS if form.get(name)}
-        return replace(outcome, form=path, typed=typed)
+        return replace(outcome, form=path, confirm=form.get("confirm", ""), typed=typed)
 
     submission_id = identify_submission(path, form)
     outcome = await page.outcomes.run_once(submission_id, act)

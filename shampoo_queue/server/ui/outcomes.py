@@ -37,6 +37,7 @@ class Outcome:
         origin: The address of the jobs of a bulk action.
         batch_id: The batch that it was limited to.
         form: The path that a refused form was sent to.
+        confirm: The line from which that form opens, if any. It tells apart the forms that have one path.
         typed: What the user typed into that form.
         running: A random value of the request that is still working on the form.
     """
@@ -50,6 +51,7 @@ class Outcome:
     origin: str = ""
     batch_id: str = ""
     form: str = ""
+    confirm: str = ""
     typed: dict[str, str] = field(default_factory=dict)
     running: str = ""
 

@@ -103,6 +103,20 @@ const commands = {
     return problems;
   },
 
+  /** List the tables that are cut off at 1,280 pixels. */
+  async fit(browser, options) {
+    const problems = [];
+    const { context, page } = await open(browser, options, { viewport: { width: 1280, height: 900 } });
+    await signIn(page, options.token);
+    for (const path of options.paths) {
+      await page.goto(path);
+      const overflows = await page.locator(".flush").evaluateAll((boxes) => boxes.map((box) => box.scrollWidth - box.clientWidth));
+      for (const pixels of overflows.filter(Boolean)) problems.push(`${path}: a table is cut off by ${pixels} px`);
+    }
+    await context.close();
+    return problems;
+  },
+
   /** Submit forms by clicking, and return the flash messages. */
   async act(browser, options) {
     const messages = [];
@@ -263,6 +277,25 @@ const commands = {
     report.afterSignIn = await readDrafts();
     await click("text=Sign out");
     report.afterSignOut = await page.evaluate(() => sessionStorage.length);
+    await context.close();
+    return report;
+  },
+
+  /** Begin a form, and press a button once the page has news. Report the open confirmations and the visible comments. */
+  async outdated(browser, options) {
+    const { context, page } = await open(browser, options);
+    await signIn(page, options.token);
+    await page.goto(options.path);
+    await (options.open ? page.click(`summary:text-is("${options.open}")`) : page.fill("textarea:visible", options.comment));
+    console.log(JSON.stringify("ready"));
+    await page.waitForSelector("[data-news]");
+    await page.click(`button:text-is("${options.press}")`);
+    await page.waitForSelector("text=Nothing was done");
+    await page.waitForLoadState();
+    const report = {
+      open: await page.locator("details[open]:has(form) summary").allTextContents(),
+      comments: await page.locator("textarea:visible, .typed pre:visible").evaluateAll((all) => all.map((each) => each.value ?? each.innerText)),
+    };
     await context.close();
     return report;
   },

@@ -14,6 +14,7 @@ from shampoo_queue.operations.jobs.workers import remove_worker, send_heartbeat
 from tests.server.ui.driver import run_driver
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
+from tests.support.retention import prune_jobs, set_retention
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
@@ -148,3 +149,43 @@ def test_confirmation_goes_when_its_change_is_undone(
         ["Kind paused. Running jobs continue."],
         [],
     ]
+
+
+@pytest.fixture
+def outdate(queue: Queue, server: RunningServer, tmp_path: Path) -> Disturb:
+    """A function that begins a lane's form, makes a change, presses a button, and returns the browser's report."""
+
+    def run(lane_id: str, change: Callable[[], object], **options: Any) -> Any:
+        token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
+        return run_driver(server.url, tmp_path, "outdated", change, token=token, path=f"/ui/lanes/{lane_id}", **options)
+
+    return run
+
+
+@pytest.mark.parametrize("decision", ["request-changes", "approve"])
+def test_comment_stays_if_another_conductor_has_decided_first(
+    queue: Queue, ada: Client, outdate: Disturb, decision: Any
+) -> None:
+    lane_id = ada.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p")).lane_id
+    ada.lane_review(lane_id=lane_id, decision="submit")
+    decide = partial(ada.lane_review, lane_id=lane_id, decision=decision)
+    report = outdate(lane_id, decide, comment="add a test", press="Request changes")
+    assert report == {"open": [], "comments": ["add a test"]}
+
+
+def test_outdated_confirmation_opens_no_other(ada: Client, tasks: list[str], outdate: Disturb) -> None:
+    ada.lane_set_state(lane_id=tasks[0], state="in_progress")
+    change = partial(ada.lane_review, lane_id=tasks[0], decision="submit")
+    assert outdate(tasks[0], change, open="Mark as done…", press="Mark as done")["open"] == ["Mark as done…"]
+
+
+def test_page_of_a_deleted_job_says_that_it_is_gone(queue: Queue, ada: Client, disturb: Disturb) -> None:
+    job_id = ada.enqueue(kind="k", project="p").job_id
+    ada.complete(ada.job_claim())
+
+    def delete() -> None:
+        set_retention(queue, keep_jobs=0)
+        prune_jobs(queue)
+
+    report = disturb(f"/ui/jobs/{job_id}", delete, appears="text=It does not exist")
+    assert report == {"falseNews": False, "news": False}

@@ -39,8 +39,9 @@ async function fetchNews() {
   if (response.status === 401 && listDrafts().length === 0) endedNotice.querySelector("a").click();
   if (response.status === 304 || response.status === 401) return;
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  // A proxy may answer with a page of its own, such as a sign-in form.
-  if (!response.ok || !response.headers.has("ETag") || !page.querySelector("main#main")) throw new Error("not our page");
+  // A proxy may answer with a page of its own, such as a sign-in form. Our 404 is news: the entry has been deleted.
+  const isAnswer = response.status === 404 || (response.ok && response.headers.has("ETag"));
+  if (!isAnswer || !page.querySelector("main#main")) throw new Error("not our page");
   etag = response.headers.get("ETag");
   news = page.querySelector("main");
   if (readContent(news) === shown) news = null;
