@@ -24,7 +24,18 @@ if TYPE_CHECKING:
     )
     from shampoo_queue.operations.jobs.outcomes import JobOutcome
     from shampoo_queue.operations.queries.history import Event
-    from shampoo_queue.worker import Defer, Fail, Job, Lost, Release, Suspended, Worker, current_job
+    from shampoo_queue.worker import (
+        BatchFailed,
+        Defer,
+        Fail,
+        Job,
+        Lost,
+        Release,
+        StepFailed,
+        Suspended,
+        Worker,
+        current_job,
+    )
 else:
     # Each name is imported on first use, so that a program loads only the parts that it needs.
     _SUBMODULES = {"contract": "contract", "errors": "contract.errors"}
@@ -34,6 +45,7 @@ else:
         "AsyncShampoo": "client",
         "AttemptError": "contract",
         "Batch": "app",
+        "BatchFailed": "worker",
         "BatchInfo": "contract",
         "CallError": "contract.errors",
         "Client": "client",
@@ -60,6 +72,7 @@ else:
         "ToolError": "contract.errors",
         "ToolResult": "contract",
         "Unavailable": "contract.errors",
+        "StepFailed": "worker",
         "Suspended": "worker",
         "Worker": "worker",
         "current_job": "worker",
@@ -85,6 +98,7 @@ __all__ = [
     "AsyncShampoo",
     "AttemptError",
     "Batch",
+    "BatchFailed",
     "BatchInfo",
     "CallError",
     "Client",
@@ -108,6 +122,7 @@ __all__ = [
     "Release",
     "Shampoo",
     "ShampooError",
+    "StepFailed",
     "Suspended",
     "ToolError",
     "ToolResult",

@@ -10,7 +10,7 @@ from typing import Any
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment
-from shampoo_queue.worker.django_connections import uses_django
+from shampoo_queue.util.django_state import uses_django
 
 TEST_NAME = "test"  # of the profile and the principal
 

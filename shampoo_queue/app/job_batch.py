@@ -6,7 +6,8 @@ import threading
 from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.operations.batches import create_batch, open_for_job
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.jobs.filling import Fill, current_step
+from shampoo_queue.operations.jobs.filling import Fill
+from shampoo_queue.operations.jobs.running_step import current_step
 from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.invoke import find_running_job

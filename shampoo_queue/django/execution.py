@@ -1,5 +1,6 @@
 """Run tasks in a worker, and send their signals."""
 
+import inspect
 import json
 import logging
 import os
@@ -10,6 +11,7 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 import django
+from asgiref.sync import async_to_sync
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
@@ -43,7 +45,7 @@ from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Res
 from shampoo_queue.worker.decisions.exceptions import mark_implicit
 from shampoo_queue.worker.handler_results import trim_traceback
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RetryFilter, backoff_seconds
-from shampoo_queue.worker.invoke import call_unwrapping
+from shampoo_queue.worker.invoke import await_handler, call_unwrapping
 
 DEFAULT_QUEUE = "default"
 UNAVAILABLE_DELAY_SECONDS = 1.0
@@ -195,11 +197,12 @@ def run_task(job: Job) -> Result:
         raise Lost("the job was cancelled, or its lease has expired")
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
-        value = call_unwrapping(_call, result)
+        value = call_unwrapping(partial(_call, result), job)
     except Defer, Fail, Release, Lost, Suspended:
         raise
     except BaseException as error:
-        if job._async_calls.is_leaving:  # noqa: SLF001 - a cancellation or a group stands for `Suspended`
+        run = job._run  # noqa: SLF001
+        if run.async_calls.is_leaving and run.blocker is None:  # a cancellation or a group stands for `Suspended`
             raise Suspended from error
         options = backend.config.for_task(result.task.module_path)
         attempts = min(options.get("max_attempts", 1), job.max_attempts)
@@ -239,11 +242,12 @@ def _encode_return_value(task: Task, value: object) -> str:
     return value_json
 
 
-def _call(result: TaskResult) -> Any:
-    if result.task.takes_context:
-        context = api_of(result.task).TaskContext(task_result=result)
-        return result.task.call(context, *result.args, **result.kwargs)
-    return result.task.call(*result.args, **result.kwargs)
+def _call(result: TaskResult, job: Job) -> Any:
+    task = result.task
+    args = [api_of(task).TaskContext(task_result=result), *result.args] if task.takes_context else result.args
+    if inspect.iscoroutinefunction(task.func):  # end the run on the task's loop, whose end would cancel running steps
+        return async_to_sync(await_handler)(job, task.acall(*args, **result.kwargs))
+    return task.call(*args, **result.kwargs)
 
 
 def _describe(error: BaseException) -> AttemptError:

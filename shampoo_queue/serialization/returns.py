@@ -3,10 +3,13 @@
 import inspect
 from annotationlib import Format as AnnotationFormat
 from annotationlib import get_annotations
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import is_dataclass
 from functools import lru_cache, partial
 from types import SimpleNamespace
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+
+from pydantic import BaseModel
 
 from shampoo_queue.serialization.comparison import build_exact_test, check_same
 from shampoo_queue.serialization.formats import Format, describe_error
@@ -41,17 +44,40 @@ class ReturnFormat:
             raise Unconvertible(describe_error(error, "return value")) from None
 
 
-_build_cached = lru_cache(maxsize=256)(ReturnFormat)
+def _build(hint: Any, handles: tuple[type, ...]) -> ReturnFormat:
+    for variable in [hint] if isinstance(hint, TypeVar) else getattr(hint, "__parameters__", ()):
+        if _is_model(getattr(variable, "__bound__", None)):
+            raise Unconvertible(f"{variable} does not say which model to build: call it from a function that names one")
+    return ReturnFormat(Any if _names_handles(hint, handles) else hint)
 
 
-def find_format(function: Callable[..., Any]) -> ReturnFormat:
-    """Return the format of a callable's return annotation, or of plain JSON if it has none. Raises `Unconvertible`."""
+_build_cached = lru_cache(maxsize=256)(_build)
+
+
+def _is_model(hint: Any) -> bool:
+    return isinstance(hint, type) and (issubclass(hint, BaseModel) or is_dataclass(hint))
+
+
+def _names_handles(hint: Any, handles: tuple[type, ...]) -> bool:
+    origin = get_origin(hint) or hint
+    if origin in (list, Sequence, Union):
+        return any(_names_handles(each, handles) for each in get_args(hint))
+    return isinstance(origin, type) and issubclass(origin, handles)
+
+
+def find_format(function: Callable[..., Any], handles: tuple[type, ...] = ()) -> ReturnFormat:
+    """Return the format of a callable's return annotation, or of plain JSON if it has none. Raises `Unconvertible`.
+
+    The caller itself stores ``handles``, and lists of them. What else such a function returns is plain JSON.
+    """
     try:
         hint = _read_return_type(function)
         try:
-            return _build_cached(hint)
+            return _build_cached(hint, handles)
         except TypeError:  # the metadata in an `Annotated` need not be hashable
-            return ReturnFormat(hint)
+            return _build(hint, handles)
+    except Unconvertible:
+        raise
     except Exception as error:  # evaluating an annotation runs application code
         problem = str(error).partition("\n")[0].partition(". ")[0].removesuffix(".")
         advice = "annotate it with a type that pydantic can convert to JSON, available at module level at run time"

@@ -15,10 +15,12 @@ from shampoo_queue.worker.handlers import HandlerOptions
 from shampoo_queue.worker.hooks import JobResult, WorkerFailed
 from shampoo_queue.worker.invoke import current_job
 from shampoo_queue.worker.job import Job, Result
+from shampoo_queue.worker.resume.errors import BatchFailed, StepFailed
 from shampoo_queue.worker.telemetry import RunningJob, Stats
 from shampoo_queue.worker.worker import Worker
 
 __all__ = [
+    "BatchFailed",
     "Defer",
     "Fail",
     "HandlerOptions",
@@ -29,6 +31,7 @@ __all__ = [
     "Result",
     "RunningJob",
     "Stats",
+    "StepFailed",
     "Suspended",
     "Worker",
     "WorkerFailed",

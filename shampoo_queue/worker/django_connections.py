@@ -1,16 +1,9 @@
 """Clean up Django's database connections around the application's code. Without Django, nothing here has an effect."""
 
-import sys
 from contextlib import AsyncExitStack, suppress
 
+from shampoo_queue.util import django_state
 from shampoo_queue.worker.hooks import log
-
-
-def uses_django() -> bool:
-    """Return whether the application has configured Django."""
-    # Allow for a missing `settings`, because another thread may be halfway through importing `django.conf`.
-    settings = getattr(sys.modules.get("django.conf"), "settings", None)
-    return settings is not None and settings.configured
 
 
 class RequestScope:
@@ -28,7 +21,7 @@ class RequestScope:
 
     async def __aenter__(self) -> None:
         self._stack = AsyncExitStack()
-        if uses_django():
+        if django_state.uses_django():
             from asgiref.sync import ThreadSensitiveContext, sync_to_async
 
             await self._stack.enter_async_context(ThreadSensitiveContext())
@@ -46,7 +39,7 @@ def close_after_error() -> None:
 
     Job hooks use this instead of `RequestScope`, which without CONN_MAX_AGE would make them reconnect for each call.
     """
-    if not uses_django():
+    if not django_state.uses_django():
         return
     from django import db
 
@@ -56,7 +49,7 @@ def close_after_error() -> None:
 
 
 def _clean_up(*, close_all: bool = False) -> None:
-    if not uses_django():
+    if not django_state.uses_django():
         return
     from django import db
 

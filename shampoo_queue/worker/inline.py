@@ -27,11 +27,11 @@ from shampoo_queue.worker.decisions.exceptions import Suspended, flatten_group
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler, list_max_attempts
 from shampoo_queue.worker.handles.inline import InlineLeaseHandle
-from shampoo_queue.worker.handles.worker import find_running_loop
 from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.inline_loops import Loops
 from shampoo_queue.worker.invoke import invoke, invoke_async
 from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.resume.call_threads import find_running_loop
 from shampoo_queue.worker.runtime.project_scope import is_several
 from shampoo_queue.worker.runtime.reporter import call_hook
 from shampoo_queue.worker.telemetry import log, log_failure, warn_of_past_delay

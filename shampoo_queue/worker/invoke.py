@@ -1,15 +1,19 @@
 """Call a handler, with its middleware and Django's connection cleanup around it. Every pool goes through here."""
 
-from collections.abc import Callable, Iterator, Sequence
+import threading
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
+from shampoo_queue.util import django_state
 from shampoo_queue.worker import django_connections
 from shampoo_queue.worker.decisions.exceptions import record_decision, stray_decisions
 from shampoo_queue.worker.decisions.swallowed import DecisionScope
 from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.resume.ending import aend_run, end_run, find_blocker
 
 _current_job: ContextVar[Job] = ContextVar("job")  # `invoke` need not reset it: each job runs in a new context
 
@@ -31,11 +35,41 @@ def find_running_job() -> Job | None:
 @contextmanager
 def ensure_current_job(kind: str) -> Iterator[None]:
     """Outside a handler, make `current_job` return a job that belongs to no queue."""
-    token = _current_job.set(_current_job.get(Job(kind=kind)))
-    try:
+    if _current_job.get(None):
         yield
-    finally:
-        _current_job.reset(token)
+        return
+    job = Job(kind=kind)
+    with _current_job.set(job):
+        try:
+            yield
+        except BaseException as error:
+            blocker = find_blocker(job._started_run, error)  # noqa: SLF001
+            if blocker is None:
+                raise
+            raise blocker from blocker.__cause__
+
+
+def _call(function: Callable[[Job], Any], job: Job) -> Any:
+    try:
+        value = function(job)
+    except BaseException as error:
+        end_run(job._started_run, error)  # noqa: SLF001
+        raise
+    if run := job._started_run:  # noqa: SLF001
+        end_run(run, None)
+    return value
+
+
+async def await_handler(job: Job, handler: Awaitable[Any]) -> Any:
+    """Await the code of a job, and end its run."""
+    try:
+        value = await handler
+    except BaseException as error:
+        await aend_run(job._started_run, error)  # noqa: SLF001
+        raise
+    if run := job._started_run:  # noqa: SLF001
+        await aend_run(run, None)
+    return value
 
 
 def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, clean_up: bool = True) -> Any:
@@ -45,13 +79,14 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
     """
     _current_job.set(job)
     job._handler = function  # noqa: SLF001
-    uses_django = clean_up and django_connections.uses_django()
+    job._thread_id = threading.get_ident()  # noqa: SLF001
+    uses_django = clean_up and django_state.uses_django()
     if not middleware and not uses_django:
         # This does the same as `with DecisionScope()`, without its cost for every ordinary job.
         scope = DecisionScope()
         record_decision.set(scope.record)
         try:
-            value = function(job)
+            value = _call(function, job)
         except BaseException as error:
             scope.raise_verdict(error)
             raise
@@ -59,13 +94,19 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
             scope.raise_verdict(None)
         return value
     # The inner scope lets middleware see the handler's decision. The outer one is for middleware that swallows it.
-    with DecisionScope(), ExitStack() as stack:
+    with DecisionScope():
+        return _call(partial(_call_in_middleware, function, middleware, uses_django), job)
+
+
+def _call_in_middleware(
+    function: Callable[[Job], Any], middleware: Sequence[Middleware], uses_django: bool, job: Job
+) -> Any:
+    with ExitStack() as stack:
         if uses_django:
             stack.enter_context(django_connections.RequestScope())
         for wrap in middleware:
             stack.enter_context(contextmanager(wrap)(job))
-        with DecisionScope():
-            return function(job)
+        return call_unwrapping(function, job)
 
 
 async def invoke_async(
@@ -74,12 +115,13 @@ async def invoke_async(
     """Like `invoke`, for async handlers."""
     _current_job.set(job)
     job._handler = function  # noqa: SLF001
-    uses_django = clean_up and django_connections.uses_django()
+    job._thread_id = threading.get_ident()  # noqa: SLF001
+    uses_django = clean_up and django_state.uses_django()
     if not middleware and not uses_django:
         scope = DecisionScope()
         record_decision.set(scope.record)
         try:
-            value = await function(job)
+            value = await await_handler(job, function(job))
         except BaseException as error:
             scope.raise_verdict(error)
             raise
@@ -93,10 +135,10 @@ async def invoke_async(
         for wrap in middleware:
             stack.enter_context(contextmanager(wrap)(job))
         with DecisionScope():
-            return await function(job)
+            return await await_handler(job, function(job))
 
 
-def call_unwrapping(function: Callable[..., Any], *arguments: object) -> Any:
-    """Call a function. If it swallows `Fail`, `Release` or `Defer`, or raises a group with one, raise that instead."""
+def call_unwrapping(function: Callable[[Job], Any], job: Job) -> Any:
+    """Call the code of a job. If it swallows a decision, or raises a group with one, raise that decision instead."""
     with DecisionScope():
-        return function(*arguments)
+        return _call(function, job)

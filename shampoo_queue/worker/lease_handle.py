@@ -49,6 +49,13 @@ class LeaseHandle:
         """Return a message's JSON, or None after its timeout. Otherwise raise `Suspended`."""
         raise RuntimeError("job.receive() needs a queue: enqueue the job, in a test within app.testing()")
 
+    def wait_for_batch(self, batch_id: str) -> bool:
+        """Return whether a batch that has ended has completed. Until it ends, raise `Suspended`."""
+        raise RuntimeError("job.wait() needs a queue: enqueue the job, in a test within app.testing()")
+
+    def interrupt(self, name: tuple[str, ...]) -> None:
+        """In a test with ``interrupt=True``, raise `Suspended` the first time that the job passes this name."""
+
     def check_run(self, is_safe_point: bool) -> None:
         """Raise `Suspended` or `Lost` if the run must end here. A stopping worker ends it only at a safe point."""
 

@@ -70,15 +70,11 @@ def test_step_that_cannot_be_stored_fails_without_a_retry(app: App, function: Ca
         assert handle.info().attempts == 1 and "secret" not in failure.value.reason
 
 
-def test_step_name_is_used_once_unless_its_function_raised(app: App) -> None:
+def test_values_and_steps_have_separate_names(app: App) -> None:
     @app.job
     def work() -> int:
         job = current_job()
-        with pytest.raises(ValueError, match="invalid literal"):
-            job.step("parse", int, "x")
         number = job.step("parse", int, "7")
-        with pytest.raises(errors.InvalidArgument, match="already has a step 'parse'"):
-            job.step("parse", int, "8")
         with pytest.raises(errors.InvalidArgument, match="plain JSON"):
             job.save("parse", (1,))
         job.save("parse", [number])

@@ -49,7 +49,7 @@ def test_outcome_of_an_interrupted_job(
 ) -> None:
     monkeypatch.setattr("shampoo_queue.worker.state.leases.REVIEW_SECONDS", 0.01)
     monkeypatch.setattr("shampoo_queue.worker.state.shutdown.INTERRUPT_SECONDS", 60)
-    monkeypatch.setattr("shampoo_queue.worker.django_connections.uses_django", lambda: kind == DJANGO)
+    monkeypatch.setattr("shampoo_queue.util.django_state.uses_django", lambda: kind == DJANGO)
     site.configure(max_attempts=max_attempts)
     payload: dict[str, Any] = {"reaction": reaction}
     if kind == DJANGO:

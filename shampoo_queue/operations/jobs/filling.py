@@ -12,12 +12,11 @@ from contextvars import ContextVar
 from typing import Any
 
 from shampoo_queue.contract.errors import InvalidArgument, ToolError
+from shampoo_queue.operations.jobs.running_step import current_step
 
 _KEY = re.compile(r"[0-9a-f-]{36} [0-9]{1,18} [0-9a-f]{32}\.[0-9]{1,18}")
 
 current_fill: ContextVar[Fill | None] = ContextVar("current_fill", default=None)  # that of the innermost `with` block
-# A later run skips each finished `Job.step`. So occurrences are counted by step, or the later ones would shift.
-current_step: ContextVar[str] = ContextVar("current_step", default="")
 
 
 class Fill:

@@ -224,9 +224,9 @@ class Lost(Exception):
 
 
 class Suspended(BaseException):
-    """Leaves a handler whose job goes back to the queue, to wait for a message or because its worker is stopping.
+    """Leaves a handler whose run must end: to wait, because its worker is stopping, or because a step has raised.
 
-    Raised by `Job.receive`, `Job.save` and `Job.step`. It is no `Exception`, so that ``except Exception`` lets it pass.
-    Catching it changes nothing: the job still goes back, without using an attempt.
+    Raised by `Job.step`, `Job.receive` and the like. It is no `Exception`, so that ``except Exception`` lets it pass.
+    Catching it changes nothing. The job goes back to the queue without using an attempt, or gets the step's error.
     In a task that an async handler has started, those calls cancel that task and the handler instead.
     """

@@ -18,6 +18,7 @@ from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.handles.claim import CLAIM_ERRORS, ClaimHandle
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.log_buffer import LogBuffer
+from shampoo_queue.worker.resume.call_threads import call_apart, find_running_loop
 from shampoo_queue.worker.state.leases import EXPIRED, Lease
 from shampoo_queue.worker.state.outcomes import SHUTDOWN_REASON
 from shampoo_queue.worker.state.shutdown import Shutdown
@@ -49,21 +50,17 @@ def write_log(lease: Lease, data: bytes) -> None:
     lease.log.write(data)
 
 
-def find_running_loop() -> asyncio.AbstractEventLoop | None:
-    """Return this thread's running event loop, if it has one."""
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
-
-
 def require_no_loop(handler: Handler, method: str) -> None:
     """Raise if an async handler calls a method of `Job` on an event loop, which the call would block.
 
     A synchronous handler may call it even with a running loop, because that loop is its own, as with Playwright.
     """
     if handler.runs_in == "async" and find_running_loop():
-        raise RuntimeError(f"job.{method}() would block the event loop: await job.a{method}() instead")
+        raise RuntimeError(f"job.{method}() would block the event loop: await job.{_name_async(method)}() instead")
+
+
+def _name_async(method: str) -> str:
+    return "await_batch" if method == "wait" else f"a{method}"
 
 
 class WorkerLeaseHandle(ClaimHandle):
@@ -151,7 +148,7 @@ class WorkerLeaseHandle(ClaimHandle):
         self._renew_now()
 
     async def acheck(self) -> None:
-        await asyncio.to_thread(self._renew_now)
+        await call_apart(self._renew_now)
 
     def _renew_now(self) -> None:
         lease = self._lease

@@ -1,61 +1,101 @@
-"""One call of `Job.step` or `Job.astep`."""
+"""One call of `Job.step`, `Job.try_step` or their async forms."""
 
-import asyncio
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached, QuotaExceeded
-from shampoo_queue.operations.jobs.filling import current_step
-from shampoo_queue.serialization.returns import Unconvertible, find_format
-from shampoo_queue.worker.resume.values import RunValues
+from shampoo_queue.operations.jobs.values import check_value_name
+from shampoo_queue.serialization.returns import Unconvertible
+from shampoo_queue.worker.decisions.exceptions import Decision, Lost, flatten_group
+from shampoo_queue.worker.resume.call_threads import call_apart, finish_apart
+from shampoo_queue.worker.resume.results import StepFormat, encode_error
+from shampoo_queue.worker.resume.run import Run
+from shampoo_queue.worker.resume.scopes import Call
 
 
 class Step:
-    """Runs a function unless its result is stored. ``fail`` builds the exception that ends the job without a retry."""
+    """Runs a function unless its result is stored. With ``stores_error``, an error is stored like a result."""
 
-    def __init__(
-        self, values: RunValues, name: str, function: Callable[..., Any], fail: Callable[[str], Exception]
-    ) -> None:
-        if not callable(function):
+    def __init__(self, run: Run, name: str, call: Call, *, stores_error: bool = False) -> None:
+        if not callable(call.function):
             raise InvalidArgument("a step takes a function and then its arguments, not the result of calling it")
-        self._values = values
-        self._name = name
-        self._function = function
-        self._fail = fail
+        self._run = run
+        self._name = check_value_name(name)
+        self._subject = f"the step {safe_name(name)}"
+        self._call = call
+        self._stores_error = stores_error
         try:
-            self._format = find_format(function)
+            self._format = StepFormat(name, call.function)
         except Unconvertible as error:
-            raise self._describe("has a return type that cannot be stored", error) from None
+            raise self._refuse("has a return type that cannot be stored", error) from None
 
-    def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def run(self) -> Any:
         """Return the step's result."""
-        with self._values.using_step_name(self._name), current_step.set(self._name):
-            text = self._values.begin_step(self._name)
+        run, name = self._run, self._name
+        run.refuse_transaction(self._subject)
+        with run.inside_step(name, self._call):
+            text = run.find_step(name)
             if text is None:
-                value = self._function(*args, **kwargs)
-                if inspect.iscoroutine(value):
-                    value.close()
-                    raise self._describe("is async", "write await job.astep(...)")
-                with self._failing_unless_stored():
-                    text = self._format.encode(value)
-                    self._values.end_step(self._name, text)
-        return self._decode(text)
+                try:
+                    value = self._call_function()
+                except Exception as error:
+                    if not self._can_store(error):
+                        raise
+                    text = self._encode_error(error)
+                else:
+                    if inspect.iscoroutine(value):
+                        value.close()
+                        raise self._refuse("is async", "write await job.astep(...)")
+                    text = self._encode(value)
+                run.refuse_transaction(self._subject)
+                self._store(text)
+        return self._conclude(text)
 
-    async def arun(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    async def arun(self) -> Any:
         """Like `run`, and await what the function returns if that is possible."""
-        with self._values.using_step_name(self._name), current_step.set(self._name):
-            text = await asyncio.to_thread(self._values.begin_step, self._name)
-            if text is None:
-                value = self._function(*args, **kwargs)
-                if inspect.isawaitable(value):
-                    value = await value
-                with self._failing_unless_stored():
-                    text = self._format.encode(value)
-                    await asyncio.to_thread(self._values.end_step, self._name, text)
-        return self._decode(text)
+        run, name = self._run, self._name
+        async with run.async_calls.track():
+            await run.arefuse_transaction(self._subject)
+            with run.inside_step(name, self._call):
+                if not run.values.is_loaded:
+                    await call_apart(run.values.load)
+                text = run.find_step(name)
+                if text is None:
+                    try:
+                        value = self._call_function()
+                        if inspect.isawaitable(value):
+                            value = await value
+                    except Exception as error:
+                        if not self._can_store(error):
+                            raise
+                        text = self._encode_error(error)
+                    else:
+                        text = self._encode(value)
+                    await run.arefuse_transaction(self._subject)
+                    await finish_apart(self._store, text)
+            return self._conclude(text)
+
+    def _call_function(self) -> Any:
+        return self._call.function(*self._call.args, **self._call.kwargs)
+
+    def _can_store(self, error: Exception) -> bool:
+        return self._stores_error and not any(isinstance(each, Decision | Lost) for each in flatten_group(error))
+
+    def _encode(self, value: Any) -> str:
+        self._run.check_whole()
+        with self._failing_unless_stored():
+            return self._format.encode(value)
+
+    def _encode_error(self, error: Exception) -> str:
+        self._run.check_whole()
+        return encode_error(error)
+
+    def _store(self, text: str) -> None:
+        with self._failing_unless_stored():
+            self._run.values.store("step", self._name, text)
 
     @contextmanager
     def _failing_unless_stored(self) -> Iterator[None]:
@@ -63,15 +103,16 @@ class Step:
         try:
             yield
         except (Unconvertible, InvalidArgument, LimitReached, QuotaExceeded) as error:
-            raise self._describe("has a result that cannot be stored", error) from None
+            raise self._refuse("has a result that cannot be stored", error) from None
 
-    def _decode(self, text: str) -> Any:
+    def _conclude(self, text: str) -> Any:
         """The first run gets the decoded result too, so that every run sees the same value."""
+        self._run.pass_safe_point(("step", self._name))
         try:
             return self._format.decode(text)
         except Unconvertible as error:
             remedy = f"{error}, or retry the job with --from-start"
-            raise self._describe("has a stored result that no longer fits its return type", remedy) from None
+            raise self._refuse("has a stored result that no longer fits its return type", remedy) from None
 
-    def _describe(self, problem: str, cause: object) -> Exception:
-        return self._fail(f"the step {safe_name(self._name)} {problem}: {cause}")
+    def _refuse(self, problem: str, cause: object) -> Exception:
+        return self._run.refuse(f"{self._subject} {problem}: {cause}")

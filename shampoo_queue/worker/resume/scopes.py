@@ -1,0 +1,169 @@
+"""The two rules of a run: it uses each name once, and it cannot go past a step that has raised.
+
+A scope is one call of a step, or the handler itself. This module only keeps the books, and its caller holds a lock.
+"""
+
+import itertools
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from shampoo_queue.operations.jobs.running_step import CallPath
+from shampoo_queue.worker.resume.errors import add_advice
+
+type Name = tuple[str, ...]  # a sort such as "step", its name, and whatever else identifies it
+
+
+class Call(NamedTuple):
+    """What a step calls. Only an equal call may repeat one that has raised."""
+
+    function: Callable[..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+class Raised(NamedTuple):
+    """An error that is not settled yet. ``subject`` and ``cure`` are for the job's reason."""
+
+    error: BaseException
+    call: Call
+    subject: str
+    cure: str
+
+
+@dataclass(eq=False)
+class Scope:
+    """One call of a step, or the handler.
+
+    Attributes:
+        knows_job: False in a thread without the job's context. Such a thread cannot tell which step encloses it.
+        names: Those that were used inside it, which it frees if it raises.
+        raised: The errors of the steps directly inside it.
+        is_blocked: Whether something inside it was turned away. Then nothing more begins in it.
+        is_cut_short: Whether that has happened, or the run was suspended inside it. Then it is not stored.
+    """
+
+    parent: Scope | None = None
+    path: CallPath = ()
+    knows_job: bool = True
+    names: set[Name] = field(default_factory=set)
+    raised: dict[Name, Raised] = field(default_factory=dict)
+    is_blocked: bool = False
+    is_cut_short: bool = False
+
+    def block(self) -> None:
+        """Let nothing more begin in this scope, or in those around it."""
+        self.is_blocked = self.is_cut_short = True
+        if self.parent:
+            self.parent.block()
+
+    def cut_short(self) -> None:
+        """Keep this scope and those around it from being stored, even if their code catches `Suspended`."""
+        self.is_cut_short = True
+        if self.parent:
+            self.parent.cut_short()
+
+
+class Scopes:
+    """The handler's scope and those of its running steps.
+
+    Attributes:
+        blocker: The first error that the run has tried to go past.
+    """
+
+    def __init__(self) -> None:
+        self.handler = Scope()
+        self.blocker: BaseException | None = None
+        self._running: dict[CallPath, Scope] = {}
+        self._with_errors: set[Scope] = set()
+        self._names: set[Name] = set()
+        self._numbers = itertools.count()
+
+    @property
+    def has_errors(self) -> bool:
+        """Whether the run may still end with a step's error."""
+        return bool(self._with_errors) or self.blocker is not None
+
+    def find(self, path: CallPath) -> Scope:
+        """Return the scope of the code that has this `current_call`."""
+        return self._running.get(path, self.handler)
+
+    def reserve(self, scope: Scope, name: Name) -> bool:
+        """Use a name, unless it is in use. Return whether it was free."""
+        if name in self._names:
+            return False
+        self._names.add(name)
+        scope.names.add(name)
+        return True
+
+    def free(self, scope: Scope, name: Name) -> None:
+        """Let the run use a name again."""
+        self._names.discard(name)
+        scope.names.discard(name)
+
+    def may_begin(self, scope: Scope, name: Name = (), call: Call | None = None) -> bool:
+        """Return whether something may begin. After an error, only the repeat of a step that has raised may."""
+        if scope.raised and not scope.is_blocked and not _is_repeat(scope.raised.get(name), call):
+            first = next(iter(scope.raised.values()))
+            add_advice(first.error, first.subject, first.cure)
+            if self.blocker is None:
+                self.blocker = first.error
+            scope.block()
+        return not scope.is_blocked
+
+    def block_own_steps(self) -> None:
+        """Block the running steps that know the job. One of them may own a thread that was turned away."""
+        for scope in self._running.values():
+            if scope.knows_job:
+                scope.block()
+
+    def enter(self, parent: Scope, name: str, knows_job: bool) -> Scope:
+        """Open the scope of a step."""
+        scope = Scope(parent, (*parent.path, (name, next(self._numbers))), knows_job)
+        self._running[scope.path] = scope
+        return scope
+
+    def leave(self, scope: Scope, has_finished: bool) -> None:
+        """Close the scope of a step, which settles the errors inside it. Unless it has finished, free their names."""
+        assert scope.parent
+        del self._running[scope.path]
+        self._with_errors.discard(scope)
+        if has_finished:
+            scope.parent.names |= scope.names
+        else:
+            self._names -= scope.names
+
+    def record(self, scope: Scope, name: Name, raised: Raised) -> None:
+        """Record that a step or a wait directly inside a scope has raised."""
+        function, args, kwargs = raised.call
+        with suppress(RecursionError):
+            raised = raised._replace(call=Call(function, _copy_containers(args), _copy_containers(kwargs)))
+        scope.raised[name] = raised
+        if self.find(scope.path) is scope:  # a task may have outlasted the step that started it
+            self._with_errors.add(scope)
+
+    def settle(self, scope: Scope, name: Name) -> None:
+        """Record that it has succeeded."""
+        scope.raised.pop(name, None)
+        if not scope.raised:
+            self._with_errors.discard(scope)
+
+    def has_left_step(self, error: BaseException) -> bool:
+        """Return whether an error has reached the handler out of a step."""
+        return any(raised.error is error for raised in self.handler.raised.values())
+
+
+def _is_repeat(raised: Raised | None, call: Call | None) -> bool:
+    with suppress(Exception):  # some arguments cannot be compared
+        return raised is not None and raised.call == call
+    return False
+
+
+def _copy_containers(value: Any) -> Any:
+    """Copy the built-in containers in some arguments. One that the handler then changes must not equal itself."""
+    if type(value) is dict:
+        return {key: _copy_containers(item) for key, item in value.items()}
+    if type(value) in (list, tuple, set):
+        return type(value)(map(_copy_containers, value))
+    return value
