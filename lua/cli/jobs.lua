@@ -1,5 +1,7 @@
--- The redis-cli commands that show a job and list failures.
+-- The redis-cli commands that show a job and its values, and list failures.
 local Calls = require('cli.calls')
+local Limits = require('limits')
+local Remedies = require('cli.remedies')
 local Text = require('cli.text')
 local Views = require('engine.views.views')
 
@@ -7,6 +9,10 @@ local Views = require('engine.views.views')
 local FAILURE_ORDER = { retrying = '1', exhausted = '-1', failed = '-1' }
 local MAX_FAILURES = 20
 local PAYLOAD_BYTES = 1000
+-- `job` divides this among a job's steps, values and messages, but shows at least the minimum of each.
+local SAVED_BYTES = 65536
+local MIN_ENTRY_BYTES = 64
+local IS_TIME = { lease_until = true, tick = true, waiting_since = true }
 local fail = Calls.fail
 local run = Calls.run
 local show = Calls.show
@@ -35,17 +41,41 @@ function JobCommands.failures(ctx, input)
   end
 end
 
+-- Shows the first `bytes` of each of a job's steps, values and messages, or of those of one name. Returns their number.
+local function show_saved(ctx, job_id, bytes, only)
+  local count, entries = run(ctx, require('queries.job_values'), 'operator', job_id, Limits.values, bytes, only)
+  for _, entry in ipairs(entries) do
+    local sort, name, text, size = unpack(entry)
+    local label = sort == 'step' and text:find('^{"shampoo:error":') and 'failed step' or sort
+    local is_cut = #text < size
+    table.insert(ctx.lines, Text.whole_line(label .. ' ' .. name .. ': ' .. (is_cut and Text.mark_cut(text) or text)))
+    if is_cut then
+      Remedies.show_command(ctx, '  to read it whole', 'value', job_id, name)
+    end
+  end
+  return count
+end
+
+function JobCommands.value(ctx, input)
+  if show_saved(ctx, input.id, Limits.value, input.entry) == 0 then
+    fail('ERR the job has no step, value or message of that name; shampoo_job lists them')
+  end
+end
+
 function JobCommands.job(ctx, input)
   local _, _, details, payload = run(ctx, require('queries.job_get'), 'operator', input.id, PAYLOAD_BYTES)
-  local progress, _, errors, result = unpack(details)
+  local progress, _, errors, result, saved = unpack(details)
   local job = Views.job(ctx, input.id)
   show(ctx, 'status', job.status)
   for _, field in ipairs(Views.FIELDS) do
-    local is_time = (field:find('_at$') or field == 'lease_until' or field == 'tick') and tonumber(job[field])
+    local is_time = (field:find('_at$') or IS_TIME[field]) and tonumber(job[field])
     show(ctx, field, is_time and Text.relative_time(ctx, job[field]) or job[field])
   end
   show(ctx, 'progress', progress)
   show(ctx, 'payload', payload)
+  if saved[1] then
+    show_saved(ctx, job.id, math.max(MIN_ENTRY_BYTES, math.floor(SAVED_BYTES / #saved)), '')
+  end
   show(ctx, 'result', result)
   show(ctx, 'error', Views.last_error(ctx, job))
   local ok, latest = pcall(cjson.decode, (errors[#errors] or ''):match('{.*'))

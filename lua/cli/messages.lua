@@ -1,9 +1,12 @@
--- The redis-cli command that sends a message to a job.
+-- The redis-cli commands that list the jobs which wait for a message, and send one.
 local Calls = require('cli.calls')
 local Limits = require('limits')
 local Text = require('cli.text')
+local Views = require('engine.views.views')
 
 local LITERALS = { ['true'] = true, ['false'] = true, null = true }
+local MAX_JOBS = 20
+local MAX_QUEUES = 5000 -- the list is oldest first within this many
 local Messages = {}
 
 local function is_number(token)
@@ -40,16 +43,37 @@ local function is_json(text)
 end
 
 function Messages.send(ctx, input)
-  local text = input.json or 'null'
+  local text = input.json
   if not is_json(text) then
-    Calls.fail([[ERR the value must be JSON on one line, such as '{"by": "ada"}' or '"yes"']])
+    Calls.fail([[ERR the value must be JSON on one line, such as true, '{"by": "ada"}' or '"yes"']])
   end
   Calls.allow_writes(ctx)
   local _, outcome, first = Calls.run(ctx, require('manage.job_send'), 'operator', input.id, input.message, text)
   if outcome == 'different' then
     Calls.fail('MESSAGE_REFUSED the job already has this message: ' .. Text.line(first).ok)
   end
-  Calls.show(ctx, input.id, outcome == 'sent' and 'sent' or 'already sent')
+  Calls.show(ctx, input.id, outcome:find('^sent') and 'sent' or 'already sent')
+  local awaited = outcome:match(' (.*)')
+  Calls.show(ctx, 'warning', awaited and 'the job still waits for another message: ' .. awaited)
+end
+
+-- The cursor is `<job cursor>/<queue cursor>`, with the two cursors that job_list_by_status.lua takes.
+function Messages.waiting(ctx, input)
+  local from, page = (input.cursor or '/'):match('^(.-)/(.*)')
+  if not (from == '' or from and from:find('^%d+:.')) then
+    Calls.fail('ERR FROM needs a cursor from a reply')
+  end
+  local filters = cjson.encode({ status = 'delayed', inbox = input.message or '' })
+  local script = require('queries.job_list_by_status')
+  local _, later, rows, next_page =
+    Calls.run(ctx, script, 'operator', '1', from, MAX_JOBS, filters, page, '', '', MAX_QUEUES)
+  Calls.show(ctx, 'waiting', #rows .. ' shown')
+  for _, row in ipairs(rows) do
+    local job = Views.job(ctx, row[2][2])
+    Calls.show(ctx, job.id .. ' ' .. job.kind, Text.describe_wait(ctx, job))
+  end
+  local cursor = later ~= '' and later .. '/' .. page or next_page ~= '' and '/' .. next_page
+  Calls.show(ctx, 'more', cursor and 'repeat with FROM ' .. cursor)
 end
 
 return Messages

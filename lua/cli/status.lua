@@ -22,6 +22,7 @@ local STATUSES = {
   'completed',
   'failed',
 }
+local WAITING = 16 -- a position in a row of `Stats.count`
 local MAX_WORKERS = 20
 -- `status` ends its page early, after the current queue, once it has read this many index entries.
 local MAX_ENTRIES_READ = 2000
@@ -80,6 +81,8 @@ local function show_waiting(ctx, job)
   end
   if job.status == 'blocked' then
     show(ctx, '  oldest waiting', job.id .. ' blocked ' .. Text.relative_time(ctx, job.changed_at))
+  elseif job.waiting_for or job.waiting_for_batch then
+    show(ctx, '  next waiting', job.id .. ' ' .. Text.describe_wait(ctx, job))
   else
     local label = job.due_at and '  next waiting' or '  oldest waiting'
     show(ctx, label, job.id .. ' due ' .. Text.relative_time(ctx, job.ready_at))
@@ -124,6 +127,9 @@ function StatusCommands.status(ctx, input)
       if n == 1 or counts[n + 2] > 0 then
         table.insert(parts, counts[n + 2] .. ' ' .. status)
       end
+    end
+    if counts[WAITING] > 0 then
+      table.insert(parts, counts[WAITING] .. ' waiting for a message')
     end
     if limit > 0 then
       table.insert(parts, 'limit ' .. limit)

@@ -18,13 +18,28 @@ function Text.relative_time(ctx, at)
   return tonumber(at) > ctx.now and 'in ' .. span or span .. ' ago'
 end
 
--- Returns `text` as a status reply, which redis-cli prints unquoted. Truncates long text. Replaces control characters
--- with spaces, so that job data cannot send escape sequences to the terminal.
-function Text.line(text)
-  if #text > MAX_LINE_BYTES then
-    text = text:sub(1, MAX_LINE_BYTES):gsub('[\192-\255][\128-\191]*$', '') .. '...'
+-- Says what a job of views.lua waits for, if that is a message or a batch.
+function Text.describe_wait(ctx, job)
+  if job.waiting_for then
+    return 'waits for ' .. job.waiting_for .. ' since ' .. Text.relative_time(ctx, job.waiting_since)
   end
+  return job.waiting_for_batch and 'waits for batch ' .. job.waiting_for_batch
+end
+
+-- Marks the start of a longer text as such. Drops its last character, if the cut may have split that.
+function Text.mark_cut(start)
+  return start:gsub('[\192-\255][\128-\191]*$', '') .. '...'
+end
+
+-- Returns `text` as a status reply, which redis-cli prints unquoted. Replaces control characters with spaces, so that
+-- job data cannot send escape sequences to the terminal.
+function Text.whole_line(text)
   return redis.status_reply((text:gsub('%c', ' '):gsub('\194[\128-\159]', ' ')))
+end
+
+-- Like `whole_line`, but truncates long text.
+function Text.line(text)
+  return Text.whole_line(#text > MAX_LINE_BYTES and Text.mark_cut(text:sub(1, MAX_LINE_BYTES)) or text)
 end
 
 return Text

@@ -40,6 +40,7 @@ local STAGES = {
   batches = { schema = 910, run = From9Batches.convert },
   finish_10 = { schema = 910, run = From10.begin },
   begin_11 = { schema = 10, run = From10.begin },
+  keys_of_10 = { schema = 1011, run = From10.convert_keys },
   finish = { schema = 1011, run = finish },
 }
 

@@ -15,6 +15,7 @@ local Stats = require('engine.views.stats')
 local Views = require('engine.views.views')
 
 local call = redis.call
+local DELAYED, READY_AT = 4, 12 -- positions in a row of `Stats.count`
 local MAX_CHECKED = 100
 local HAS_END = { group_delayed = true, rate_limited = true, slot_reserved = true }
 
@@ -135,6 +136,13 @@ local function count_damaged(ctx, kind)
   return count
 end
 
+-- Returns 'endless' if the queue's next timer is only that of a wait which has no end (see views.lua).
+local function explain_timer(ctx, queue, ready_at)
+  local job_id = call('ZRANGE', Queues.key(ctx, 'delayed', queue), ready_at, ready_at, 'BYSCORE', 'LIMIT', 0, 1)[1]
+  local job = job_id and Views.job(ctx, job_id)
+  return job and job.status == 'delayed' and not job.due_at and 'endless' or nil
+end
+
 return Script.query(function(ctx, client_id, holder, kind, cursor)
   if not ctx.operator then
     return nil, 'UNAUTHENTICATED'
@@ -151,6 +159,8 @@ return Script.query(function(ctx, client_id, holder, kind, cursor)
     local reason, ends_at
     if due > 0 then
       reason, ends_at = explain_queue(ctx, search, queue, grouped)
+    elseif counts[DELAYED] > 0 then
+      reason = explain_timer(ctx, queue, counts[READY_AT])
     end
     rows[n] = { counts, reason or '', ends_at or '' }
     if search.budget == 0 then

@@ -5,11 +5,13 @@
 -- timers.lua moves it from a lease index to `expired` or `exhausted`, so that move does not disturb the order.
 -- Flags:     no-writes
 -- Arguments: direction (1 or -1), job cursor, count, filters (as in job_list, but a status is required), queue cursor,
---            'details' or '', a queue cursor at which to end or ''
+--            'details' or '', a queue cursor at which to end or '', optionally the number of queues in a page. The
+--            filter `inbox` lists the jobs that wait for the message of that name, or with '' for any (see inbox.lua)
 -- Reply:     time, next job cursor ('' at the end), the jobs (as in job_list), next queue cursor
 -- Errors:    with the filter `batch_id`: BATCH_NOT_FOUND
 -- Cost:      O(grants), O(log^2 N) per queue, and O(log N) per job for at most MAX_READ jobs
 local Batches = require('engine.store.batches')
+local Inbox = require('engine.store.inbox')
 local Queues = require('engine.store.queues')
 local Script = require('entry.script')
 local Stats = require('engine.views.stats')
@@ -93,7 +95,16 @@ local function advance(merge, range)
   )
 end
 
-return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor, details, last_queue)
+local function open_queue(ctx, merge, queue, filters)
+  if filters.inbox then
+    return advance(merge, open_range(ctx, merge, Inbox.key(ctx, queue, filters.inbox), 'all'))
+  end
+  for index, part in pairs(INDEXES[filters.status]) do
+    advance(merge, open_range(ctx, merge, Queues.key(ctx, index, queue), part))
+  end
+end
+
+return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor, details, last_queue, max_queues)
   local page = Views.new_page(count, filters, details)
   filters = page.filters
   if filters.batch_id then
@@ -114,13 +125,12 @@ return Script.query(function(ctx, direction, cursor, count, filters, queue_curso
     queue_cursor = ''
   else
     local last = last_queue ~= '' and last_queue
-    queues, queue_cursor = Stats.queues(ctx, queue_cursor, filters.project, filters.kind, last)
+    queues, queue_cursor = Stats.queues(ctx, queue_cursor, filters.project, filters.kind, last, tonumber(max_queues))
   end
   for _, queue in ipairs(queues) do
-    for index, part in pairs(INDEXES[filters.status]) do
-      advance(merge, open_range(ctx, merge, Queues.key(ctx, index, queue), part))
-    end
+    open_queue(ctx, merge, queue, filters)
   end
+  filters.inbox = nil
   for _ = 1, MAX_READ do
     if not merge.ranges[1] or Views.is_full(page) then
       break

@@ -17,11 +17,12 @@ _STAGES = {
     "never_ran": "failed jobs checked",
     "finish_9": "",
     "begin_10": "",
-    "keys_of_9": "keys checked",
+    "keys_of_9": "keys of schema 9 checked",
     "held_queues": "waiting queues moved",
     "batches": "batches and their jobs checked",
     "finish_10": "",
     "begin_11": "",
+    "keys_of_10": "keys checked",
 }
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from math import inf
 from typing import Any
@@ -223,8 +223,9 @@ class InlineWorker:
         for job_id in kept:
             with suppress(JobNotFound):
                 job = self._client.job(job_id)
-                if job.waiting_for and job.due_at:
-                    due_ms = min(due_ms, round(job.due_at.timestamp() * 1000))
+                if job.waiting_for:
+                    due_at = job.due_at or job.changed_at + timedelta(seconds=limit("delay"))
+                    due_ms = min(due_ms, round(due_at.timestamp() * 1000))
                     continue
             del self._receivers[job_id]
         return due_ms

@@ -10,6 +10,7 @@ local Findings = require('engine.doctor.findings')
 local Finished = require('engine.store.finished')
 local Groups = require('engine.scheduling.groups')
 local History = require('lib.history')
+local Inbox = require('engine.store.inbox')
 local Index = require('engine.lifecycle.index')
 local JobOptions = require('job_options')
 local Lanes = require('lib.lanes')
@@ -38,6 +39,7 @@ local NUMBER_FIELDS = {
   'ready_at',
   'expiries',
   'value_bytes',
+  'waiting_since',
 }
 local SIGNED = {}
 for _, name in ipairs(JobOptions.STORED) do
@@ -284,6 +286,18 @@ local function add_finished(ctx, job, add, queue)
   add(ZSET, index, job.id, last_event)
 end
 
+local function add_to_inbox(ctx, job, add)
+  local is_delayed = job.state == 'queued' and job.due_at and not (job.retrying or job.blocked_by)
+  local name, since
+  if is_delayed and (job.waiting_since or tonumber(job.due_at) > ctx.now and not Stopping.ends_at(ctx, job.id)) then
+    name, since = Inbox.awaited(ctx, job)
+  end
+  add(HASH, job.key, 'waiting_since', name and since or false)
+  for _, key in ipairs(name and Inbox.keys(ctx, job) or {}) do
+    add(ZSET, key, job.id, tonumber(since))
+  end
+end
+
 local function has_options(job)
   for _, name in ipairs(JobOptions.STORED) do
     if job[name] then
@@ -318,6 +332,9 @@ function ExpectedIndexes.job(ctx, job, add)
   end
   if job.retrying and not (job.state == 'queued' and job.due_at) then
     add(HASH, job.key, 'retrying', false)
+  end
+  if job.waiting_for or job.waiting_since then
+    add_to_inbox(ctx, job, add)
   end
   if Records.is_finished(job) then
     return add_finished(ctx, job, add, queue)

@@ -12,7 +12,8 @@
 --
 -- When a job's delay or lease ends, the job stays in its index until timers.lua moves it.
 -- In addition, `expired` lists the ready and grouped jobs whose state is still 'claimed'. Corrupt jobs go to `damaged`.
--- A waiting job may also be in the profile's `deadlines` (see deadlines.lua).
+-- A waiting job may also be in the profile's `deadlines` (see deadlines.lua), and a delayed one in the `inbox`
+-- (see inbox.lua).
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Codec = require('lib.codec')
 local Context = require('lib.context')
@@ -22,6 +23,7 @@ local Dependencies = require('engine.store.dependencies')
 local Finished = require('engine.store.finished')
 local Groups = require('engine.scheduling.groups')
 local IdleWorkers = require('engine.scheduling.idle_workers')
+local Inbox = require('engine.store.inbox')
 local Limits = require('limits')
 local Metrics = require('engine.store.metrics')
 local OnJobEnd = require('engine.lifecycle.on_job_end')
@@ -154,6 +156,9 @@ function Index.remove(ctx, queue, job)
   end
   if job.start_by then
     call('ZREM', ctx.prefix .. 'deadlines', job.id)
+  end
+  if job.waiting_since then
+    Inbox.remove(ctx, job)
   end
   if job.blocked_by then
     call('ZREM', Queues.key(ctx, 'blocked', queue), job.id)

@@ -10,6 +10,7 @@ local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
 local Dependencies = require('engine.store.dependencies')
 local Groups = require('engine.scheduling.groups')
+local Inbox = require('engine.store.inbox')
 local Index = require('engine.lifecycle.index')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
@@ -83,6 +84,9 @@ local function promote(ctx, timer)
 
   call('HSET', job.key, 'ready_at', int(timer.at))
   call('HDEL', job.key, 'due_at', 'retrying', 'lease_until')
+  if job.waiting_since then
+    Inbox.remove(ctx, job)
+  end
   job.lease_until = int(timer.at)
   if is_lease then
     Index.remove(ctx, queue, job)

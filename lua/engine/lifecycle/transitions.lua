@@ -8,6 +8,7 @@ local Events = require('lib.events')
 local Failures = require('engine.store.failures')
 local Finished = require('engine.store.finished')
 local Groups = require('engine.scheduling.groups')
+local Inbox = require('engine.store.inbox')
 local Index = require('engine.lifecycle.index')
 local JobOptions = require('job_options')
 local Metrics = require('engine.store.metrics')
@@ -352,6 +353,9 @@ function Transitions.defer(ctx, job, options)
     RateWaits.resume(ctx, Queues.get(ctx, job.project, job.kind))
   end
   return_to_queue(ctx, job, 'job.deferred', int(math.max(0, (tonumber(job.attempts) or 0) - 1)), options)
+  if options.due_at and options.due_at > ctx.now then
+    Inbox.add(ctx, job)
+  end
   Metrics.add(Queues.get(ctx, job.project, job.kind), 'deferred')
 end
 

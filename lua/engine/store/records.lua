@@ -38,6 +38,8 @@
 --                         script has handled such an end, and deleted when the job returns to the queue
 --   start_by              the time at which its `ttl_seconds` end. Absent without that option. It is '' once a retry,
 --                         the deferral of started work, or an upgrade has lifted the deadline
+--   waiting_since         the time at which it first waited for the message in `waiting_for`. Present only while it is
+--                         delayed for that message (see inbox.lua)
 --   blocked_by            the IDs, separated by spaces, of the parents that it still waits for. Absent if none is left
 -- Written by a claim. A finished job keeps them
 --   owner, holder         the client ID and the process that made the claim. Absent before the first claim, and deleted
@@ -102,6 +104,8 @@ local OPTIONAL_FIELDS = {
   'value_bytes',
   'state_event',
   'messaged',
+  'waiting_for',
+  'waiting_since',
   unpack(require('job_options').STORED),
 }
 local tonumber = tonumber

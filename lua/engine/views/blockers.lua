@@ -22,7 +22,7 @@ local STATUS_REASONS = {
   retrying = 'retrying',
   blocked = 'blocked',
 }
-local ENDS_WHEN_READY = { leased = true, delayed = true, retrying = true }
+local ENDS_WHEN_READY = { leased = true, retrying = true }
 local Blockers = {}
 
 -- Returns the lease whose expiry will free a slot. There are `excess` more leases than the limit allows, so the first
@@ -138,6 +138,9 @@ function Blockers.job(ctx, job)
   local reason = STATUS_REASONS[job.status]
   if reason ~= 'damaged' and Records.is_overdue(ctx, job) then
     return 'ttl_expired'
+  end
+  if reason == 'delayed' then
+    return reason, tonumber(job.due_at)
   end
   if reason then
     return reason, ENDS_WHEN_READY[reason] and tonumber(job.ready_at)

@@ -12,6 +12,14 @@ local Views = require('engine.views.views')
 local int = require('lib.codec').int
 
 local MAX_PER_REASON = 5
+local MAX_ANCESTORS = 100
+-- The type of the cause that a failed parent is, by the type that `describe_parent` gives it.
+local FAILURE_TYPES = {
+  parent_job = 'failed_job',
+  parent_batch = 'failed_batch',
+  open_batch = 'failed_batch',
+  parent_missing = 'deleted_parent',
+}
 local Causes = {}
 -- By reason, functions that call `add(type, subject, text)` for each cause. That returns whether it takes more.
 local finders = {}
@@ -54,14 +62,39 @@ local function find_stop(ctx, job, add)
   end
 end
 
-finders.delayed = find_stop
+function finders.delayed(ctx, job, add)
+  find_stop(ctx, job, add)
+  if job.waiting_for_batch then
+    local type, text = describe_parent(ctx, job.waiting_for_batch)
+    add(type, job.waiting_for_batch, 'it waits for ' .. text)
+  end
+end
+
+-- Follows a failed parent up to the job or batch that failed by itself. Only that one can be retried.
+local function find_first_failure(ctx, parent_id)
+  for _ = 1, MAX_ANCESTORS do
+    local parent = Views.job(ctx, parent_id)
+    local earlier = parent and parent.state == 'failed' and Dependencies.failed_parent(ctx, parent)
+    if not earlier then
+      break
+    end
+    parent_id = earlier
+  end
+  return parent_id
+end
 
 function finders.terminal(ctx, job, add)
   find_stop(ctx, job, add)
   local parent_id = job.state == 'failed' and Dependencies.failed_parent(ctx, job)
-  if parent_id then
-    add('parent_failed', job.id, 'it needs ' .. select(2, describe_parent(ctx, parent_id)))
+  if not parent_id then
+    return
   end
+  local first_id = find_first_failure(ctx, parent_id)
+  local type, text = describe_parent(ctx, first_id)
+  if first_id ~= parent_id then
+    text = select(2, describe_parent(ctx, parent_id)) .. ', and so ' .. text
+  end
+  add(FAILURE_TYPES[type], first_id, 'it needs ' .. text)
 end
 
 function finders.kind_full(ctx, job, add)

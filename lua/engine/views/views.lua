@@ -4,11 +4,13 @@ local Attempts = require('engine.store.attempts')
 local Auth = require('lib.auth')
 local Failures = require('engine.store.failures')
 local History = require('lib.history')
+local Inbox = require('engine.store.inbox')
 local JobOptions = require('job_options')
 local Limits = require('limits')
 local Records = require('engine.store.records')
 local Results = require('engine.store.results')
 local Stopping = require('engine.store.stopping')
+local Values = require('engine.store.values')
 local int = require('lib.codec').int
 
 local FIELDS = {
@@ -33,6 +35,8 @@ local FIELDS = {
   'cancelled',
   'start_by',
   'waiting_for',
+  'waiting_since',
+  'waiting_for_batch',
   'tick',
   unpack(JobOptions.STORED),
 }
@@ -40,6 +44,7 @@ local FIELDS = {
 -- authentication has not cached the answer. A missing job thus costs the same commands as a forbidden job, and timing
 -- does not reveal whether a job exists.
 local NO_PROJECT = '\n'
+local MAX_DELAY_MS = Limits.delay * 1000
 local Views = { FIELDS = FIELDS }
 
 local function derive_status(ctx, job)
@@ -91,15 +96,29 @@ function Views.ready_at(ctx, job_id)
   return tonumber(derive_ready_at(job))
 end
 
+-- Adjusts the fields of a job that waits, or has waited, for a message or a batch. A wait without an end is stored as
+-- the longest delay, after which the job only waits again. So that job is never due.
+local function describe_wait(ctx, job)
+  local is_delayed = job.status == 'delayed'
+  local fence, batch_id = (job.waiting_for_batch or ''):match('^(%d+) (.+)')
+  job.waiting_for_batch = is_delayed and fence == job.fence and not Stopping.ends_at(ctx, job.id) and batch_id
+  job.waiting_since = is_delayed and job.waiting_since
+  job.waiting_for = job.waiting_since and Inbox.name(job) or false
+  if (job.waiting_for or job.waiting_for_batch) and job.due_at - (tonumber(job.changed_at) or 0) >= MAX_DELAY_MS then
+    job.due_at = false
+  end
+end
+
 -- Returns a job, or nil if it is missing or outside the caller's grants. The result has all of FIELDS, `status`, and
 -- `ready_at`, which is when the job became or will become claimable. A field without a value is false. `changed_at` and
--- `max_attempts` get defaults, and `lease_until`, `due_at` and `waiting_for` are adjusted to the job's state.
+-- `max_attempts` get defaults, and `lease_until`, `due_at` and the fields of a wait are adjusted to the job's state.
 function Views.job(ctx, job_id)
-  local values =
-    redis.pcall('HMGET', ctx.prefix .. 'job:' .. job_id, 'ready_at', 'retrying', 'state_event', unpack(FIELDS))
-  local job = { id = job_id, ready_at = values[1], retrying = values[2], state_event = values[3] }
+  local key = ctx.prefix .. 'job:' .. job_id
+  local values = redis.pcall('HMGET', key, 'ready_at', 'retrying', 'state_event', 'value_bytes', unpack(FIELDS))
+  local job = { id = job_id }
+  job.ready_at, job.retrying, job.state_event, job.value_bytes = unpack(values, 1, 4)
   for n, field in ipairs(FIELDS) do
-    job[field] = values[n + 3]
+    job[field] = values[n + 4]
   end
   if not (Auth.covers(ctx, job.project or NO_PROJECT) and job.state) then
     return nil
@@ -110,10 +129,7 @@ function Views.job(ctx, job_id)
   job.ready_at = derive_ready_at(job)
   job.lease_until = job.state == 'claimed' and job.ready_at
   job.due_at = (job.status == 'delayed' or job.status == 'retrying' or job.status == 'blocked') and job.due_at
-  if job.waiting_for then
-    local fence, name = job.waiting_for:match('^(%d+) (.*)')
-    job.waiting_for = job.status == 'delayed' and fence == job.fence and name
-  end
+  describe_wait(ctx, job)
   return job
 end
 
@@ -171,12 +187,16 @@ function Views.payload(ctx, job, bytes)
   return size > 0 and bytes ~= '0' and redis.call('GETRANGE', key, 0, bytes - 1) or '', size
 end
 
--- Returns two values: the list { progress, attempt log, errors, result }, and the size in bytes of its last two items.
+-- Returns two values: the list { progress, attempt log, errors, result, fields of values.lua }, and the size in bytes
+-- of its last three items.
 function Views.details(ctx, job)
   local attempt_log = job.fence and Attempts.read(ctx.prefix .. 'job:' .. job.id) or ''
   local errors, error_bytes = Failures.read(ctx, job.id)
   local result = Results.read(ctx, job)
-  return { Views.progress(ctx, job), attempt_log, errors, result }, error_bytes + #result
+  local fields = Values.has_any(job) and redis.pcall('HKEYS', Values.key(ctx, job.id)) or {}
+  fields = fields.err and {} or fields
+  local bytes = error_bytes + #result + #table.concat(fields)
+  return { Views.progress(ctx, job), attempt_log, errors, result, fields }, bytes
 end
 
 -- Returns an empty page of a job listing. The arguments are text, as the script got them: the page size, the filters as

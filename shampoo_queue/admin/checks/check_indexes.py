@@ -18,7 +18,7 @@ _JOB_INDEXES = ("blocked", "ready", "delayed", "retrying", "leases", "last_lease
 # Maps an index to the type of record that it lists. For example, the members of the `failed` index are job IDs.
 _MEMBER_FAMILIES = {
     **dict.fromkeys((*_JOB_INDEXES, "grouped", "group_leases", "group_slots", "damaged", "jobs_of"), "job"),
-    **dict.fromkeys(("finished", "held", "readers", "deadlines"), "job"),
+    **dict.fromkeys(("finished", "held", "readers", "deadlines", "inbox"), "job"),
     **{f"{family}s": family for family in ("job", "lane", "principal", "quorum", "task", "token")},
     "joined": "quorum",
     "newest": "quorum",

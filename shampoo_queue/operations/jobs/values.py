@@ -140,7 +140,9 @@ class _Send(ToolScript[JobSendResult]):
         return self.encode({**arguments, "text": _require_same(reply[2], arguments["text"])})
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"job_id": arguments["job_id"], "name": arguments["name"], "duplicate": reply[1] == b"duplicate"}
+        outcome, _, awaited = decode_text(reply[1]).partition(" ")
+        sent = {"job_id": arguments["job_id"], "name": arguments["name"]}
+        return sent | {"duplicate": outcome == "duplicate", "waiting_for": awaited or None}
 
 
 SAVE = _Save("job_save", JobSaveResult)
@@ -206,13 +208,18 @@ def send(scope: Scope, job_id: str, name: str, value: Any = None) -> Operation[J
         MessageRefused: The job has another message of this name, or its wait for it has timed out.
         LimitReached: The job has no room for the message.
     """
+    if isinstance(scope, Operator):
+        return (yield from send_as_operator(scope, job_id, name, value, "0"))
+    return (yield from send_text(scope, job_id, name, encode_plain(value)))
+
+
+def send_as_operator(scope: Operator, job_id: str, name: str, value: Any, event: str) -> Operation[JobSendResult]:
+    """Like `send`. Unless ``event`` is "0", raise `JobChanged` if the job has run or changed since that event."""
     text = encode_plain(value)
-    if not isinstance(scope, Operator):
-        return (yield from send_text(scope, job_id, name, text))
     address = "operator", encode_id(job_id), check_value_name(name)
-    reply = yield from scope.run_script("job_send", *address, text)
+    reply = yield from scope.run_script("job_send", *address, text, event)
     while reply[1] == b"different":
-        reply = yield from scope.run_script("job_send", *address, _require_same(reply[2], text))
+        reply = yield from scope.run_script("job_send", *address, _require_same(reply[2], text), event)
     return JobSendResult(**SEND.decode({"job_id": job_id, "name": name}, reply))
 
 
@@ -220,12 +227,6 @@ def load(scope: Scope, job_id: str, name: str = "", fence: int | None = None) ->
     """Return a job's values, steps and messages, or those of one name. With a fence, only to that claim's owner."""
     reply = yield from run_query(scope, "job_load", encode_id(job_id), check_fence(fence), name)
     return JobLoadResult(job_id=job_id, **decode_sections(reply))
-
-
-def preview_steps(scope: Scope, job_id: str, max_bytes: int) -> Operation[list[tuple[str, str]]]:
-    """Return the name of each finished step, oldest first, and at most ``max_bytes`` of its result's JSON."""
-    texts = _decode_texts((yield from run_query(scope, "job_steps", encode_id(job_id), str(max_bytes))))
-    return [(field.removeprefix("step:"), text) for field, text in texts.items()]
 
 
 def decode_sections(reply: Sequence[bytes]) -> dict[str, Any]:

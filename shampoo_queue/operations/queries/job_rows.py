@@ -46,11 +46,14 @@ def decode_job(row: Sequence[bytes], details: Sequence[Any] | None = None) -> Jo
     stored = decode_hash(row)
     fields = {name: decode(stored.get(name, "")) for name, decode in _DECODERS.items()}
     if details is not None:
-        progress, attempt_log, errors, result = details
+        progress, attempt_log, errors, result, saved = details
         fields["progress"] = decode_progress(progress)
         fields["attempt_log"] = _decode_attempts(attempt_log)
         fields["errors"] = _decode_errors(errors)
         fields["result"] = decode_text(result) or None
+        entries = sorted(decode_text(field).partition(":") for field in saved)
+        for sort in ("value", "step", "message"):
+            fields[f"{sort}s"] = [name for entry_sort, _, name in entries if entry_sort == sort]
     return JobInfo.model_validate(fields)
 
 

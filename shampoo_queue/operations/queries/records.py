@@ -10,10 +10,11 @@ from functools import partial
 from typing import Literal, get_args
 
 from shampoo_queue import contract
-from shampoo_queue.contract.errors import JobNotFound, UnknownLane
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
 from shampoo_queue.contract.results import JobInfo, LaneRecord
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.contract.text import encode_id
+from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import gather_all
 from shampoo_queue.operations.queries import paging
@@ -118,6 +119,8 @@ def list_jobs(
     scope: Scope,
     *,
     status: JobStatus | None = None,
+    waiting: bool = False,
+    waiting_for: str | None = None,
     kind: str | None = None,
     project: str | None = None,
     lane_id: str | None = None,
@@ -139,6 +142,8 @@ def list_jobs(
     Args:
         status: `queued`, `delayed`, `retrying`, `blocked`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or
             `damaged`.
+        waiting: Only jobs that wait for a message, the longest wait first.
+        waiting_for: The same, for the message of this name.
         project: Only jobs of this project; `""` selects untagged jobs.
         batch_id: Only jobs of this batch. A missing or hidden one raises `BatchNotFound`.
         group: Only jobs of this concurrency group.
@@ -151,9 +156,8 @@ def list_jobs(
         brief: Do not read results, errors, attempt logs, progress or lanes, which makes a long scan faster.
     """
     filters = {"kind": kind, "project": project, "lane_id": lane_id, "batch_id": batch_id, "group": group}
-    listing = JobListing(
-        scope, status=status, search=search, brief=brief, keep=None, owner=owner, holder=holder, **filters
-    )
+    filters |= {"owner": owner, "holder": holder, "waiting_for": waiting_for}
+    listing = JobListing(scope, status=status, waiting=waiting, search=search, brief=brief, keep=None, **filters)
     return (yield from listing.read_page(limit, cursor))
 
 
@@ -169,6 +173,8 @@ class JobListing:
         scope: Scope,
         *,
         status: StatusFilter | None = None,
+        waiting: bool = False,
+        waiting_for: str | None = None,
         search: str | None = None,
         brief: bool = False,
         keep: Callable[[JobInfo], bool] | None = None,
@@ -177,17 +183,22 @@ class JobListing:
         if status == "cancelled":
             status, filters["cancelled"] = "failed", "1"
         check_choice("status", status, STATUSES)
+        inbox = {}
+        if waiting or waiting_for is not None:
+            inbox = _select_inbox(status, waiting_for)
+            status = "delayed"
         where = check_filters(status=status, **filters)
         # A search discards most jobs, so it reads the details only of its matches. A result can have a megabyte.
         details = "" if brief or search is not None else "details"
         self._scope = scope
-        self._where = where
+        self._compared = [*where, "waiting_for"] if inbox else list(where)
         self._search = search
         self._brief = brief
-        self._by_status = status in (_RARE_STATUSES if "batch_id" in where else _INDEX_ORDER) and "lane_id" not in where
+        has_index = status in (_RARE_STATUSES if "batch_id" in where else _INDEX_ORDER) and "lane_id" not in where
+        self._by_status = has_index or bool(inbox)
         self._read: Callable[[str, int], Operation[ListingStep[JobInfo]]]
         if status and self._by_status:
-            self._read = StatusMerge(scope, json.dumps(where), details, _INDEX_ORDER[status]).read
+            self._read = StatusMerge(scope, json.dumps(where | inbox), details, _INDEX_ORDER[status]).read
         else:
             self._read = partial(_read_in_order, scope, json.dumps(where), details)
         if keep:
@@ -219,7 +230,14 @@ class JobListing:
             job = (yield from preview_job(self._scope, listed.job_id)).job
         except JobNotFound:
             return None
-        return job if all(getattr(job, name) == getattr(listed, name) for name in self._where) else None
+        return job if all(getattr(job, name) == getattr(listed, name) for name in self._compared) else None
+
+
+def _select_inbox(status: str | None, name: str | None) -> dict[str, str]:
+    """Return the filter of `job_list_by_status.lua` for the jobs that wait for a message."""
+    if status not in (None, "delayed"):
+        raise InvalidArgument(f"a job that waits for a message is delayed, never {status}: omit the status")
+    return {"inbox": "" if name is None else check_name("waiting_for", name, max_length=contract.limit("value_name"))}
 
 
 def list_pending_jobs(scope: Scope, batch_id: str, count: int) -> Operation[Page[JobInfo]]:

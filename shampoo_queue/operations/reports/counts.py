@@ -42,6 +42,8 @@ class QueueCounts(NamedTuple):
     project_jobs: int
     project_bytes: int
     grouped: int  # How many of the due jobs wait in groups.
+    waiting: int  # How many of the delayed jobs wait for a message.
+    waiting_since_ms: int  # Since when the oldest of those waits, or 0.
 
     @classmethod
     def parse(cls, row: Sequence[Any]) -> QueueCounts:
@@ -160,11 +162,16 @@ def has_due_jobs(scope: Scope, kinds: Sequence[str], projects: Sequence[str] | N
 def _sum_counts(queues: Sequence[QueueCounts], now_ms: int, **fields: object) -> Any:
     """Return the `Counts` of some queues, with extra fields."""
     oldest_ms = min((queue.ready_at_ms for queue in queues if 0 < queue.ready_at_ms <= now_ms), default=None)
+    waiting_ms = min((queue.waiting_since_ms for queue in queues if queue.waiting), default=None)
     counts = {status: sum(queue.jobs[status] for queue in queues) for status in COUNTED_STATUSES}
-    if oldest_ms is None:
-        return {**fields, **counts, "oldest_since": "", "oldest_seconds": 0.0}
-    waited_seconds = (now_ms - oldest_ms) / 1000
-    return {**fields, **counts, "oldest_since": format_timestamp(oldest_ms), "oldest_seconds": waited_seconds}
+    counts["waiting"] = sum(queue.waiting for queue in queues)
+    return fields | counts | _describe_age("oldest", oldest_ms, now_ms) | _describe_age("waiting", waiting_ms, now_ms)
+
+
+def _describe_age(name: str, since_ms: int | None, now_ms: int) -> dict[str, object]:
+    if since_ms is None:
+        return {f"{name}_since": "", f"{name}_seconds": 0.0}
+    return {f"{name}_since": format_timestamp(since_ms), f"{name}_seconds": max(0, now_ms - since_ms) / 1000}
 
 
 def count_unfinished(counts: Mapping[str, Any]) -> int:

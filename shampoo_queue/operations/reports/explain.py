@@ -33,6 +33,12 @@ _LEASE_EXPIRED = (
     "been stalled by CPU-bound code. See why in that worker's log and exit status. For a job that needs much memory or "
     "CPU, set `runs_in='process'`. If you claim jobs yourself, renew them or raise `lease_seconds`."
 )
+# By the type of a cause; see `causes.lua`.
+_PARENT_REMEDIES = {
+    b"failed_job": "Retry the job that failed first, which brings this one back: `shampoo job retry {parent_id}`.",
+    b"failed_batch": "Retry the batch that failed, which brings this job back: `shampoo batch retry {parent_id}`.",
+    b"deleted_parent": "It can run only without its parent: `shampoo job retry --ignore-parents {job_id}`.",
+}
 
 CLAIM_REASONS = {
     "claimable": "A claim would return a job now.",
@@ -135,8 +141,8 @@ class _ClaimReply(NamedTuple):
     now: bytes
     rejection: bytes  # Why the principal cannot claim at all, or empty. If it is set, the reply ends here.
     cursor: bytes = b""
-    # Per queue: its counts, a reason code, and the time until which that reason applies. The last two may be empty, and
-    # always are if the queue has no due jobs.
+    # Per queue: its counts, a reason code, and the time until which that reason applies. The last two may be empty. If
+    # the queue has no due jobs, the only code is `endless`: its next timer is that of a wait without an end.
     queues: Sequence[Any] = ()
     job_id: bytes = b""
     damaged: int = 0
@@ -205,9 +211,14 @@ def _explain_job(scope: Scope, job_id: str, role: str) -> Operation[JobExplanati
         message = "The job is still stopping. That ends when its holder reports the stop, or its lease runs out."
     elif job.waiting_for and reason == "delayed":
         message = f"The job waits for the message {job.waiting_for!r}. Send it with `shampoo job send`."
+    elif job.waiting_for_batch and reason == "delayed":
+        message = "The job waits for a batch that it has opened, and continues when that ends."
     elif reason in ("delayed", "group_delayed") and is_deferred and job.last_error:
         # Quote the deferral's text with repr. A worker wrote that text, so it may contain control characters.
         message += f" It was deferred: {job.last_error!r}."
+    for cause, subject, _ in reply.causes:
+        if remedy := _PARENT_REMEDIES.get(cause):
+            message += " " + remedy.format(parent_id=decode_text(subject), job_id=job.job_id)
     if reply.workers_paused:
         message += " " + _WORKERS_PAUSED
     elif reply.unserved_jobs:
@@ -303,8 +314,8 @@ def _explain_pair(queue: QueueCounts, reason: str, until: str) -> PairExplanatio
     due = queue.sum_jobs("queued", "expired")
     later = queue.sum_jobs("delayed", "retrying", "claimed")
     if not due:
+        until = "" if reason == "endless" else decode_timestamp(queue.ready_at_ms or "")
         reason = _explain_none_due(queue)
-        until = decode_timestamp(queue.ready_at_ms or "")
     elif reason and reason not in CLAIM_REASONS:
         # The script gave a reason that applies only to a single job, such as `delayed`. So the index lists a job as
         # due, but the job's own record disagrees. Report that as a fault of the index.
@@ -326,9 +337,8 @@ def _main_reason(pairs: Sequence[PairExplanation]) -> tuple[str, str]:
         if pair["due"]:
             return pair["reason"] or "unindexed", pair["until"]
     reasons = {pair["reason"] for pair in pairs}
-    if len(reasons) == 1:
-        return pairs[0]["reason"], pairs[0]["until"]
-    return "none_due", pairs[0]["until"]
+    until = next((pair["until"] for pair in pairs if pair["until"]), "")
+    return pairs[0]["reason"] if len(reasons) == 1 else "none_due", until
 
 
 def _explain_no_work(reply: _ClaimReply, queues: Sequence[QueueCounts], kind: str | None) -> str:

@@ -16,8 +16,8 @@ def test_page_lists_the_steps_and_sends_the_message(queue: Queue, sign_in: SignI
     ada = sign_in("ada", "p")
 
     text = check_page(ada.get(path)).text
-    assert text.index("quote") < text.index("120") < text.index("éé") and "é" * 500 not in text
-    assert "waits for the message 'approval'" in text
-    assert read_flash(ada.send(ada.find_form(path, "Send message"), value="yes")).startswith("Rejected")
-    assert read_flash(ada.send(ada.find_form(path, "Send message"), value='{"by":\r\n"ada"}')) == "Message sent."
+    assert text.index("quote") < text.index("120") < text.index("éé")
+    assert "Waits for approval" in text
+    assert read_flash(ada.send(ada.find_form(path, "Send JSON"), value="yes")).startswith("Rejected")
+    assert read_flash(ada.send(ada.find_form(path, "Send JSON"), value='{"by":\r\n"ada"}')) == "Message sent."
     assert boss.call("job_load", {"job_id": boss.job_claim().job_id})["messages"] == {"approval": {"by": "ada"}}

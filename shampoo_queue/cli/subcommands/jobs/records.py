@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from typing import Any
 
@@ -10,7 +11,7 @@ from rich.console import RenderableType
 
 from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.invocation import Group, current
+from shampoo_queue.cli.invocation import FilterOption, Group, current
 from shampoo_queue.cli.job_filters import FILTERS, parse_full_id, status_option
 from shampoo_queue.cli.listing import ERROR_PREVIEW_LENGTH, PAGING, build_row, describe_fields, print_csv, print_listing
 from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
@@ -22,7 +23,9 @@ from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.text import strip_colors
 from shampoo_queue.operations.queries.paging import Page
 from shampoo_queue.operations.queries.records import STATUSES, JobListing
+from shampoo_queue.operations.queries.saved import read_saved
 from shampoo_queue.operations.queries.search import read_snippets
+from shampoo_queue.util.durations import format_duration
 from shampoo_queue.util.masking import mask_credentials
 
 # How long each read of `job log --follow` waits for output. A closed stdout is only noticed between reads.
@@ -33,6 +36,7 @@ CSV_COLUMNS = (
     *("created_at", "changed_at", "payload_preview", "result", "result_ref", "last_error"),
 )
 COLUMNS = ("job_id", "status", "kind", "project", "attempts", "owner", "changed_at")
+_ANY_MESSAGE = "\0"  # what --waiting stands for without a name; no argument can contain it
 
 
 @click.group(
@@ -54,9 +58,19 @@ def job() -> None:
 
 @job.command("list", params=[status_option(STATUSES), *FILTERS, *PAGING])
 @click.option(
+    "--waiting",
+    cls=FilterOption,
+    is_flag=False,
+    flag_value=_ANY_MESSAGE,
+    metavar="[NAME]",
+    help="Only jobs that wait for a message, or for this one. The longest wait comes first.",
+)
+@click.option(
     "--csv", "as_csv", is_flag=True, help="Print CSV with each job's result and last error. Add --all for every job."
 )
-def job_list(as_csv: bool, limit: int | None, cursor: str | None, stream: bool, **filters: Any) -> None:
+def job_list(
+    as_csv: bool, waiting: str | None, limit: int | None, cursor: str | None, stream: bool, **filters: Any
+) -> None:
     """List jobs, most recently created first.
 
     With --status, claimed and expired jobs are ordered by the end of their lease, delayed and retrying jobs by due
@@ -67,9 +81,11 @@ def job_list(as_csv: bool, limit: int | None, cursor: str | None, stream: bool, 
     read as a formula starts with an apostrophe.
     """
     queue = inspect()
-    listing = JobListing(queue.operator, **filters)
+    name = None if waiting == _ANY_MESSAGE else waiting
+    listing = JobListing(queue.operator, waiting=waiting is not None, waiting_for=name, **filters)
     if as_csv:
-        print_csv("job", partial(_fetch_csv_rows, queue, listing), CSV_COLUMNS, limit, cursor, stream)
+        columns = CSV_COLUMNS if waiting is None else (*CSV_COLUMNS, "waiting_for", "waiting_since")
+        print_csv("job", partial(_fetch_csv_rows, queue, listing), columns, limit, cursor, stream)
     else:
         print_listing("job", partial(_fetch_jobs, queue, listing), _describe_jobs, limit, cursor, stream)
 
@@ -98,6 +114,8 @@ def _fetch_jobs(queue: Shampoo, listing: JobListing, limit: int, cursor: str | N
 def job_show(job_id: str, payload: bool) -> None:
     """Show a job, its result, its attempts, its last five errors and its newest traceback.
 
+    Its steps, values and messages follow in the order in which they were stored, whole, with credentials masked.
+
     'state' is the stored value. 'status' also reflects time and attempts, for example 'expired' or 'exhausted'.
     An exhausted job has no attempts left, but nobody reported an outcome, so unlike a failed job it is unfinished.
     """
@@ -114,6 +132,9 @@ def job_show(job_id: str, payload: bool) -> None:
             record["batch_id"] += f" ({queue.ops.batch(info.batch_id).name})"
     if info.group:
         record["group_delayed_until"] = queue.ops.explain(job_id).group_delayed_until
+    has_saved = info.steps or info.values or info.messages
+    saved = queue.execute(read_saved(queue.operator, job_id)).entries if has_saved else []
+    record["saved"] = [{"type": entry.type, "name": entry.name, "text": entry.text} for entry in saved]
     emit(record, _describe_record(record))
 
 
@@ -190,6 +211,11 @@ def _describe_jobs(jobs: Sequence[Mapping[str, Any]], now: str) -> RenderableTyp
 
 def _describe_snippet(entry: Mapping[str, Any], now: str) -> str:
     parts = []
+    if entry["waiting_for"]:
+        waited = datetime.fromisoformat(now) - datetime.fromisoformat(entry["waiting_since"])
+        parts.append(f"has waited {format_duration(max(0, waited.total_seconds()))} for {entry['waiting_for']}")
+    if entry["waiting_for_batch"]:
+        parts.append(f"waits for batch {entry['waiting_for_batch']}")
     if entry["due_at"]:
         parts.append(f"due {format_relative(entry['due_at'], now)}")
     if entry["start_by"] and entry["state"] == "queued":
@@ -202,10 +228,15 @@ def _describe_snippet(entry: Mapping[str, Any], now: str) -> str:
 
 
 def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
-    yield describe_fields(record, omit=("errors", "attempt_log", "lane"))
+    yield describe_fields(record, omit=("errors", "attempt_log", "lane", "steps", "values", "messages", "saved"))
     for attempt in record.get("attempt_log", ()):
         caller = render.format_caller(attempt["owner"], attempt["holder"])
         yield render.line(f"attempt {attempt['attempt']} started at {attempt['started_at']} by {caller}")
+    if record["saved"]:
+        yield ""
+    for entry in record["saved"]:
+        yield render.line(f"{entry['type']} {entry['name']}", "bold red" if entry["type"] == "failed step" else "bold")
+        yield render.line(f"  {entry['text']}")
     for error in record.get("errors", ()):
         heading = f"attempt {error['attempt']} failed at {error['at']}"
         if error["deferred"]:

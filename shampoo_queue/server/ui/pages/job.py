@@ -7,9 +7,9 @@ from itertools import groupby, islice
 from starlette.responses import Response
 
 from shampoo_queue.contract import LogEntry, limit
-from shampoo_queue.contract.errors import JobNotFound, NotFound
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, NotFound
 from shampoo_queue.operations.jobs import logs, values
-from shampoo_queue.operations.queries import history, records
+from shampoo_queue.operations.queries import history, records, saved
 from shampoo_queue.operations.queries.triage import CANCEL_REASON
 from shampoo_queue.operations.reports import explain
 from shampoo_queue.server.service import ToolService
@@ -24,7 +24,10 @@ _PAYLOAD_PREVIEW_BYTES = 16_384
 # Enough pages to read a log of the maximum size, even if each page is one entry short of full. Without a limit,
 # `show_log` might never finish for a job that keeps writing.
 _MAX_LOG_PAGES = limit("log") // (limit("log_page") - limit("log_entry")) + 1
-_STEP_PREVIEW_BYTES = 512  # more than the page shows, so that it marks a result that is cut short
+_SAVED_ENTRIES = 100
+_SAVED_BYTES = 16_384  # of each entry on a job's page
+_SAVED_PREVIEW_BYTES = 512  # of each entry on the page that lists all
+_MESSAGE_FORMS = ("send", "answer", "answer-json")
 _HELD_BACK_REASONS = {
     "parent_failed": "another of its parents has failed",
     "batch_cancelled": "its batch is cancelled",
@@ -56,11 +59,20 @@ async def show_job(page: Page, job_id: str) -> Response:
         explanation=explanation,
         output=_join_attempts((await page.user.run(logs.job_log, job_id)).entries),
         events=await page.user.run(history.job_history, job_id, cursor=before) if before else latest,
-        steps=await page.user.run(values.preview_steps, job_id, _STEP_PREVIEW_BYTES),
+        # This is read after the job's version, so that no form has a version that is newer than what the page shows.
+        saved=await page.user.run(saved.read_saved, job_id, last=_SAVED_ENTRIES, max_bytes=_SAVED_BYTES),
         may_still_run=choices.may_still_run(detail.job, latest.entries),
         before=before,
         actions=choices.list_job_actions(page.user, role, detail.job, group_delayed=group_delayed),
     )
+
+
+async def show_saved(page: Page, job_id: str) -> Response:
+    """Show the start of all of a job's steps, values and messages, or the whole of those with one name."""
+    name = page.get("name") or ""
+    max_bytes = limit("value") if name else _SAVED_PREVIEW_BYTES
+    entries = await page.user.run(saved.read_saved, job_id, name=name, max_bytes=max_bytes)
+    return page.render("saved.html", live=False, job_id=job_id, only=name, saved=entries)
 
 
 async def show_log(page: Page, job_id: str) -> Response:
@@ -95,20 +107,14 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
         arguments = {"job_id": job_id, "outcome": "failed", "result_ref": form.get("result_ref", "")}
         await service.call(user, "job_complete", arguments, fence=fence, interface="ui")
         return Outcome("Job marked as failed.")
-    if action in ("retry", "ignore-parents"):
-        ignore_parents = action == "ignore-parents"
-        result = await user.execute(
-            user.controls.retry(job_id, fence=fence, event=event, ignore_parents=ignore_parents)
-        )
+    if action in ("retry", "from-start", "ignore-parents"):
+        options = {"from_start": action == "from-start", "ignore_parents": action == "ignore-parents"}
+        result = await user.execute(user.controls.retry(job_id, fence=fence, event=event, **options))
         outcome = Outcome("Job requeued and its attempts reset.", result.warnings)
         return add_dependents(outcome, result.dependents_retried, result.dependents_held_back)
     if action == "cancel":
         await user.execute(user.controls.cancel(job_id, form.get("reason") or CANCEL_REASON, event=event))
         return Outcome("Job cancelled.")
-    if action == "send":
-        value = values.parse_typed(read_text(form, "value") or "null")
-        sent = await user.execute(user.controls.send(job_id, form.get("message", "").strip(), value))
-        return Outcome("The job already has this message." if sent.duplicate else "Message sent.")
     if action == "run-now":
         await user.execute(user.controls.run_now(job_id, event=event))
         return Outcome("The job is due now.")
@@ -117,6 +123,22 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
         await user.execute(user.controls.prioritize(job_id, priority, event=event))
         return Outcome(f"Priority set to {priority}.")
     raise NotFound
+
+
+async def send_message(page: Page, form: Form, job_id: str, action: str, event: str) -> Outcome:
+    """Send a message, unless the job has run or changed since the event in the form's address."""
+    version = read_number({"event": event}, "event")
+    if action not in _MESSAGE_FORMS or not version:
+        raise NotFound
+    text = read_text(form, "value")
+    if not text:
+        raise InvalidArgument("give the message's value as JSON, such as true, false or null")
+    name = form.get("message", "")
+    if action == "send":  # a person has typed the name
+        name = name.strip()
+    sent = await page.user.execute(page.user.controls.send(job_id, name, values.parse_typed(text), event=version))
+    details = [f"The job still waits for another message: {sent.waiting_for!r}."] if sent.waiting_for else []
+    return Outcome("The job already has this message." if sent.duplicate else "Message sent.", details)
 
 
 def add_dependents(outcome: Outcome, retried: int, held_back: Mapping[str, str]) -> Outcome:
