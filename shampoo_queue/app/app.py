@@ -16,6 +16,7 @@ from shampoo_queue.app.definition import Definition
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
 from shampoo_queue.app.functions import EnqueueOptions, JobFunction, log, warn_of_bad_annotations
 from shampoo_queue.app.handles import JobHandle
+from shampoo_queue.app.projects import ProjectInheritance
 from shampoo_queue.app.transactions import sweeping
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
@@ -27,9 +28,8 @@ from shampoo_queue.operations.calls.arguments import encode_job_options, is_numb
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHook
 from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.worker import Stats, Worker
-from shampoo_queue.worker.handlers import PROCESS_OPTIONS, ExecutionOptions, check_handler_options
+from shampoo_queue.worker.handlers import ELSEWHERE, PROCESS_OPTIONS, ExecutionOptions, check_handler_options
 from shampoo_queue.worker.inline import InlineWorker
-from shampoo_queue.worker.invoke import find_running_job
 from shampoo_queue.worker.runtime.project_scope import is_several
 from shampoo_queue.worker.worker import parse_projects
 
@@ -187,17 +187,10 @@ class App:
         if follows_project:
             self.worker.bind_projects = partial(self.connection.bind_projects, own_project)
         if own_project is None:
-            self._names_several = projects is not None and is_several(parse_projects(projects))
-            self.connection.enqueue_hooks.inherit_project = self._inherit_project
+            names_several = projects is not None and is_several(parse_projects(projects))
+            inheritance = ProjectInheritance(self.connection, self.worker, names_several)
+            self.connection.enqueue_hooks.inherit_project = inheritance.find_project
         atexit.register(self.connection.close)
-
-    def _inherit_project(self) -> str | None:
-        """Return the running job's project, if this app runs that job and serves several projects."""
-        job = find_running_job()
-        if job is None or not (self._names_several or job._is_worker_shared):  # noqa: SLF001
-            return None
-        handler = self.worker._handlers.get(job.kind)  # noqa: SLF001
-        return job.project if handler and handler.function is job._handler else None  # noqa: SLF001
 
     @overload
     def job[**P, R](
@@ -258,6 +251,9 @@ class App:
         if cron is None and timezone is not None:
             raise ConfigurationError("timezone needs cron, such as cron='0 9 * * 1-5'")
         execution, options = _split_settings(self._apply_defaults(settings))
+        runs_elsewhere = execution.get("runs_in") == ELSEWHERE
+        if runs_elsewhere and (unused := settings.keys() & execution.keys() - {"runs_in"}):
+            raise ConfigurationError(f"{min(unused)} has no effect with runs_in='elsewhere': set it where the job runs")
         job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, kind, self._policy).options(**options)
         options.pop("on_commit", None)  # a schedule has no transaction
         if cron is not None:
@@ -267,10 +263,10 @@ class App:
                 raise ConfigurationError(f"every parameter of a cron job needs a default: {error.message}") from None
             # Validate the schedule on a throwaway worker first, so that an invalid one leaves no handler registered.
             Worker().schedule(job.kind, cron, timezone=timezone, **options)
-        self.worker.handles(job.kind, **execution)(job.handler)
-        self.worker._declare_attempts(job.kind, options.get("max_attempts"))  # noqa: SLF001
-        if "concurrency" not in execution:
-            self.worker._limit_advice[job.kind] = LIMIT_ADVICE  # noqa: SLF001
+        if runs_elsewhere:
+            self.worker._declare_elsewhere(job.kind)  # noqa: SLF001
+        else:
+            self._add_handler(job, execution, options.get("max_attempts"))
         if cron is not None:
             self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **options)
         self.jobs[job.kind] = job
@@ -278,6 +274,12 @@ class App:
         self._definitions[job.kind] = Definition(function)
         _warn_of_templates(function, options)
         return job
+
+    def _add_handler(self, job: JobFunction[..., Any, Any], execution: dict[str, Any], attempts: int | None) -> None:
+        self.worker.handles(job.kind, **execution)(job.handler)
+        self.worker._declare_attempts(job.kind, attempts)  # noqa: SLF001
+        if "concurrency" not in execution:
+            self.worker._limit_advice[job.kind] = LIMIT_ADVICE  # noqa: SLF001
 
     def _check_decorators(self, kinds: Iterable[str]) -> None:
         """Refuse to run a job that has a decorator above `@app.job`, such as a permission check."""
@@ -362,7 +364,8 @@ class App:
     def testing(self) -> AbstractContextManager[InlineWorker]:
         """Switch to an empty in-memory queue for a `with` block. Needs the `memory` extra.
 
-        Jobs run when you call `drain` on the block's value, or ask for a result. Delays take no time.
+        Jobs run when you call `drain` on the block's value, or ask for a result. Delays take no time. While a job runs,
+        any use of a real queue raises `ConfigurationError`.
         The startup hooks run before the first job, and the shutdown hooks at the end of the block.
 
         Examples:

@@ -13,6 +13,7 @@ from shampoo_queue.app.transactions import OutboxRegistry
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment, job_profile, read_url
 from shampoo_queue.client.fallback import find_idle_queue, has_terminal
+from shampoo_queue.client.isolation import MEMORY_URL, refuse_real_queue
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.transport.topology import memory_servers
@@ -76,7 +77,7 @@ class LazyConnection:
     def open[Queue: Shampoo | AsyncShampoo](
         self, factory: type[Queue], environment: Environment | None = None, *, waits_for_restart: bool = False
     ) -> tuple[Queue, Any]:
-        """Return the queue of this class and its default client."""
+        """Return the queue of this class and its default client. ``environment`` has the settings of a test."""
         url = self.url
         key = (factory, job_profile.get())
         if self._is_isolated():
@@ -87,14 +88,28 @@ class LazyConnection:
         if opened:
             return opened
         if url is None:
+            refuse_real_queue(read_url())  # first, or `check_url` would advise a test to name a real server
             self.check_url()
         queue = factory(url, environment or Environment.read(**self.settings), waits_for_restart=waits_for_restart)
         queue.enqueue_hooks = self.enqueue_hooks
+        if environment and isinstance(queue, Shampoo):  # a test's new queue, whose first call may be to its registry
+            queue.execute(queue.default_principal.set_up())
         # If threads race to connect, the first one wins. We use no lock, because a fork could inherit it while held.
         opened = self._opened.setdefault(key, (queue, queue.client()))
         if opened[0] is not queue:
             _close(queue)
         return opened
+
+    def is_on_queue(self, url: str, profile: str) -> bool:
+        """Return whether this connects to the queue that has this `Shampoo.url` and profile."""
+        if self.inline:  # each app has its own queue in a test, and those stand for one
+            return url.startswith(MEMORY_URL)
+        queue: Shampoo | AsyncShampoo = self.open(AsyncShampoo)[0]  # opening this one makes no call
+        if queue.url != url:
+            return False
+        if queue.remote:  # only the server knows a token's profile
+            queue = self.open(Shampoo, waits_for_restart=True)[0]
+        return queue.profile == profile
 
     def bind_projects(self, first_project: str | None, worker_queues: Sequence[Shampoo]) -> list[str] | None:
         """Return a worker's projects, or None if none is named. ``first_project`` is the one that was set at `App()`.
@@ -154,7 +169,7 @@ class LazyConnection:
         environment = Environment(project=Environment.read(**self.settings).project)
         saved = self._opened, self.inline, self.url
         self._opened = {}
-        self.url = f"memory://{name}"
+        self.url = MEMORY_URL + name
         try:
             self.open(AsyncShampoo, environment)
             queue, _ = self.open(Shampoo, environment)

@@ -10,6 +10,7 @@ from typing import Any
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment
+from shampoo_queue.client.isolation import private_urls
 from shampoo_queue.util.django_state import uses_django
 
 TEST_NAME = "test"  # of the profile and the principal
@@ -64,9 +65,11 @@ def _set_up_project(pid: int, project: str) -> str:
 def _start_server(pid: int) -> tuple[str, Shampoo]:
     """Start an embedded server in a temporary folder. ``pid`` gives each process of a parallel run its own."""
     if _parent_url:
+        private_urls.add(_parent_url)
         return _parent_url, Shampoo(_parent_url, Environment(profile=TEST_NAME))
     folder = tempfile.mkdtemp(prefix="shampoo-test-")
     url = f"embedded://{folder}"
+    private_urls.add(url)
     queue = Shampoo(url, Environment(profile=TEST_NAME))
     # Use `Finalize`, because the processes of `manage.py test --parallel` exit without running `atexit`.
     Finalize(None, _remove_server, (queue, folder), exitpriority=0)

@@ -11,6 +11,7 @@ from shampoo_queue.client.binding import Async, Blocking, Method
 from shampoo_queue.client.clients import AsyncClient, Client
 from shampoo_queue.client.environment import DEFAULT_NAME, REMOTE_SCHEMES, Environment, read_url
 from shampoo_queue.client.fallback import warn_if_unattended
+from shampoo_queue.client.isolation import MEMORY_URL, refuse_real_queue
 from shampoo_queue.client.setup import DefaultPrincipal
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import (
@@ -70,6 +71,8 @@ class Connection[ClientT, RegistryT, OpsT]:
         if target is None:
             warn_if_unattended()
             target = read_url()
+        self._target_url = target if isinstance(target, str) else MEMORY_URL  # a client's route is known only below
+        refuse_real_queue(self._target_url)
         self.remote = _is_remote(target)
         self._needs_identity = self.remote
         self.warnings: list[str] = []
@@ -91,6 +94,8 @@ class Connection[ClientT, RegistryT, OpsT]:
             )
         self.url = self._transport.url
         self.in_memory = not self.remote and self.transport.route.in_memory
+        if not (self.in_memory or isinstance(target, str)):
+            self._target_url = self.url
         if isinstance(self, Blocking):
             run_blocking(self._start())
 
@@ -273,6 +278,7 @@ class Shampoo(Connection[Client, "Registry", "Ops"], Blocking):
 
     def execute[T](self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
+        refuse_real_queue(self._target_url)
         return run_blocking(self._transport.run(operation))
 
     def close(self) -> None:
@@ -295,6 +301,7 @@ class AsyncShampoo(Connection[AsyncClient, "AsyncRegistry", "AsyncOps"], Async):
 
     async def execute[T](self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
+        refuse_real_queue(self._target_url)
         if self._needs_identity:
             await self._transport.run(self._identify())
         return await self._transport.run(operation)

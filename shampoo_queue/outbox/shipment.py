@@ -6,6 +6,7 @@ from itertools import batched
 from typing import Protocol
 
 from shampoo_queue.client import Client
+from shampoo_queue.client.isolation import refuse_real_queue
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.outbox.outbox import Outbox
 from shampoo_queue.outbox.pending import Duplicates, PendingJob, create_jobs, watched_duplicates
@@ -41,6 +42,8 @@ class Shipment:
     """
 
     def __init__(self, jobs: Sequence[PendingJob], outbox: Outbox | None, connect: Callable[[], Client]) -> None:
+        if outbox:
+            refuse_real_queue()  # real workers would send the rows
         self.jobs = jobs
         self.job_ids = [job.job_id for job in jobs]
         self.outbox = outbox

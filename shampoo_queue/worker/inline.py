@@ -4,7 +4,7 @@ import asyncio
 import logging
 import threading
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
@@ -14,8 +14,10 @@ from math import inf
 from typing import Any
 
 from shampoo_queue.client import Shampoo
+from shampoo_queue.client.isolation import running_test_job
 from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobInfo, limit
 from shampoo_queue.contract.errors import BatchNotFound, JobNotFound, ToolError
+from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.jobs.waiting import claim_or_register
@@ -37,6 +39,7 @@ from shampoo_queue.worker.runtime.reporter import call_hook
 from shampoo_queue.worker.telemetry import log, log_failure, warn_of_past_delay
 
 MAX_SKIPS = 1000
+NO_KIND = "-"  # stands in for the kinds of a worker that has none, whose claims must still run the timers
 MAX_SKIP_WHILE_RUNNING_MS = limit("lease_max") * 1000 // 2
 # What a job may raise. Other exceptions, such as Ctrl-C, end the test.
 JOB_ERRORS = (Exception, SystemExit, asyncio.CancelledError, Suspended)
@@ -59,6 +62,7 @@ class InlineWorker:
         hooks: Hooks,
         projects: tuple[str, ...] | None,
         schedules: Iterable[dict[str, Any]],
+        elsewhere: Collection[str],
     ) -> None:
         self._queue = queue
         self._client = queue.client()
@@ -66,6 +70,7 @@ class InlineWorker:
         self._hooks = hooks
         self._projects = projects
         self._schedules = schedules
+        self._elsewhere = elsewhere  # the kinds whose jobs are left for the test to claim
         self._problems: set[str] = set()  # those of the schedules in the latest pass, which are already logged
         self._loops = Loops(hooks)
         self._skipped_ms = 0
@@ -124,7 +129,8 @@ class InlineWorker:
                 tick_ms = self._fire_schedules() if seconds < inf else inf
                 for claim in self._claim_each(min(tick_ms, end_ms), until):
                     job_ids.append(claim.job_id)
-                    Context().run(self._run, claim, run_coroutine)
+                    with running_test_job(claim.kind):
+                        Context().run(self._run, claim, run_coroutine)
                 if tick_ms >= end_ms or self._has_ended(until):
                     break
         return [self._client.job(job_id) for job_id in dict.fromkeys(job_ids)]
@@ -191,15 +197,20 @@ class InlineWorker:
     def _claim(self) -> JobClaimResult:
         now_ms = time.time() * 1000 + self._skipped_ms
         self._kinds_due_ms = {kind: due_ms for kind, due_ms in self._kinds_due_ms.items() if due_ms > now_ms}
-        kinds = tuple(self._handlers)
+        kinds = tuple(self._handlers) or (NO_KIND,)
         spec = ClaimSpec(1, kinds, (limit("lease_max"),) * len(kinds), projects=self._projects)
-        spec.free = tuple(int(kind not in self._kinds_due_ms) for kind in kinds)
+        spec.free = tuple(int(kind in self._handlers and kind not in self._kinds_due_ms) for kind in kinds)
         spec.max_attempts = list_max_attempts(self._handlers.values())
         return self._client.execute(claim_or_register(self._client.caller, spec))
 
     def _skip_ahead(self, max_skipped_ms: float, lets_time_out: bool) -> bool:
         """Advance the queue's clock to its next timer, and return whether another claim is worth trying."""
         timers = self._command("HMGET", build_key(self._queue.profile, "profile"), "next_due", "next_deadline")
+        if max_skipped_ms == inf:
+            if self._has_job_elsewhere("claimed"):  # the next timer may end the test's lease
+                return False
+            if self._has_job_elsewhere("queued"):  # the next deadline may be that job's
+                timers = timers[:1]
         next_due = min(float(timer or inf) for timer in (*timers, *self._kinds_due_ms.values()))
         if max_skipped_ms == inf and next_due >= self._find_end_of_wait(lets_time_out):
             return False
@@ -215,6 +226,9 @@ class InlineWorker:
             self._skipped_ms = int(target_ms) + 1
             self._command("FUNCTION", "LOAD", "REPLACE", scripts.library().with_clock_ahead(self._skipped_ms))
         return needed_ms <= self._skipped_ms
+
+    def _has_job_elsewhere(self, status: JobStatus) -> bool:
+        return any(self._queue.ops.jobs(kind=kind, status=status, limit=1).entries for kind in self._elsewhere)
 
     def _find_end_of_wait(self, lets_time_out: bool) -> float:
         """Return the earliest end of a wait for a message that the clock must not reach, so the test can send it."""
@@ -237,7 +251,7 @@ class InlineWorker:
         _running_job_id.set(claim.job_id)
         handler = self._handlers[claim.kind]
         lease_handle = InlineLeaseHandle(self._client, claim, handler)
-        job = Job.from_claim(claim, self._queue.profile, lease_handle, is_several(self._projects))
+        job = Job.from_claim(claim, self._queue.profile, lease_handle, is_several(self._projects), self._queue.url)
         try:
             for hook in self._hooks.on_claim:
                 call_hook(hook, job)

@@ -1,11 +1,16 @@
 """The default project of the jobs and batches that a job creates."""
 
+import json
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
 
 import pytest
 
+from scripts.generate import ROOT
 from shampoo_queue import App, Job, current_job
+from tests.support.cli import Cli
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 
 
@@ -51,20 +56,70 @@ def test_only_an_app_of_several_projects_without_its_own_inherits(
     assert [batch.project for batch in queue.shampoo.ops.batches().batches] == [expected]
 
 
-def test_another_app_and_a_named_project_do_not_inherit(queue: Queue) -> None:
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({"projects": ["*"]}, "acme"),
+        ({"projects": ["*"], "project": "shop"}, "shop"),
+        ({"projects": ["shop"]}, "default"),
+        ({}, "default"),
+    ],
+)
+def test_another_app_inherits_if_it_names_several_projects(
+    queue: Queue, settings: dict[str, Any], expected: str
+) -> None:
     queue.principal("c", "default", "acme", "shop", conductor=True).enqueue(kind="split", project="acme")
-    with connect(queue, projects=["*"]) as app, connect(queue, projects=["*"]) as other:
+    with connect(queue, projects=["*"]) as app, connect(queue, **settings) as other:
         other.worker.handles("split")(lambda _job: None)
 
         @app.worker.handles("split")
         def split(_job: Job) -> None:
             other.client.enqueue(kind="child")
             app.client.enqueue(kind="child", project="shop")
-            app.client.enqueue(kind="child")
 
         app.run(burst=True)
         app.client.enqueue(kind="child")
-    assert list_children(queue)[::-1] == ["default", "shop", "acme", "default"]
+    assert list_children(queue)[::-1] == [expected, "shop", "default"]
+
+
+def run_split(app: App, other: App) -> str:
+    """Run a job of the project acme that enqueues through another app, and return the new job's project."""
+    child = other.job(kind="child")(lambda: None)
+
+    @app.job
+    async def split() -> str:
+        return (await child.aenqueue()).job_id
+
+    handle = split.options(project="acme").enqueue()
+    if not app.connection.inline:
+        app.run(burst=True)
+    return child.handle(handle.result(0)).info().project
+
+
+@pytest.mark.parametrize(
+    ("url", "profile", "expected"),
+    [("memory://one", "a", "acme"), ("memory://one", "b", "default"), ("memory://two", "a", "default")],
+)
+def test_another_app_inherits_only_on_the_same_queue(url: str, profile: str, expected: str) -> None:
+    app = App("memory://one", profile="a", projects=["*"])
+    with closing(app), closing(App(url, profile=profile, projects=["*"])) as other:
+        assert run_split(app, other) == expected
+
+
+def test_another_app_inherits_over_http(queue: Queue) -> None:
+    queue.principal("c", "default", "acme", conductor=True)
+    with RunningServer(queue.engine.url) as server:
+        app, other = (
+            App(server.url, token=queue.shampoo.registry.issue_token("c").token, projects=["*"]) for _ in range(2)
+        )
+        with closing(app), closing(other):
+            assert run_split(app, other) == "acme"
+
+
+def test_another_app_inherits_in_a_test() -> None:
+    app, other = App(projects=["*"]), App(projects=["*"])
+    with app.testing(), other.testing():
+        assert run_split(app, other) == "acme"
 
 
 def test_async_job_inherits_in_a_test() -> None:
@@ -78,3 +133,47 @@ def test_async_job_inherits_in_a_test() -> None:
     with app.testing() as worker:
         descend.options(project="acme").enqueue(2)
         assert [job.project for job in worker.drain()] == ["acme"] * 3
+
+
+HOOKS = dict.fromkeys(["startup", "on_done", "shutdown"], "default")
+
+
+def work(queue: Queue, kind: str, settings: dict[str, Any], *options: str, project: str = "acme") -> dict[str, str]:
+    """Run a job of tests/app/tenants.py, and return the project of each child."""
+    client = queue.principal("default", "default", "acme", "shop", "refused", conductor=True)
+    job_id = client.enqueue(kind=kind, project=project, payload="{}").job_id
+    environment = {"SETTINGS": json.dumps(settings)}
+    result = Cli(queue).process("work", "tests.app.tenants", "--burst", *options, env=environment, cwd=ROOT)
+    assert client.job(job_id).status == "completed", result.err
+    return {json.loads(claim.payload)["name"]: claim.meta.project for claim in client.claim_many(100, kind="child")}
+
+
+def test_thread_without_its_jobs_context_must_name_a_project(queue: Queue) -> None:
+    refused = dict.fromkeys(["thread", "many", "new batch"], "refused")
+    kept = dict.fromkeys(["named", "many in a batch", "copied"], "acme")
+    assert work(queue, "threads", {"projects": ["*"]}) == HOOKS | refused | kept
+
+
+def test_executor_of_an_async_job_must_name_a_project(queue: Queue) -> None:
+    children = work(queue, "tasks", {}, "--project", "acme", "--project", "shop")
+    assert children == HOOKS | {"to_thread": "acme", "executor": "refused"}
+
+
+@pytest.mark.integration
+def test_threads_and_children_of_a_handler_process_must_name_a_project(queue: Queue) -> None:
+    refused = dict.fromkeys(["thread", "thread of other app", "process"], "refused")
+    kept = {"other app": "acme", "startup of a handler process": "default"}
+    assert work(queue, "processes", {"projects": ["*"]}) == HOOKS | refused | kept
+
+
+@pytest.mark.parametrize("settings", [{}, {"projects": ["*"], "project": "default"}])
+def test_thread_of_an_app_with_one_project_for_new_jobs_is_not_refused(queue: Queue, settings: dict[str, Any]) -> None:
+    assert set(work(queue, "threads", settings, project="default").values()) == {"default"}
+
+
+def test_thread_beside_a_worker_in_another_program_is_not_refused(queue: Queue) -> None:
+    queue.principal("c", "default", "acme", conductor=True).enqueue(kind="split", project="acme")
+    with connect(queue, projects=["*"]) as app, ThreadPoolExecutor(1) as requests:
+        app.worker.handles("split")(lambda _job: requests.submit(app.client.enqueue, kind="child").result().job_id)
+        app.run(burst=True)
+    assert list_children(queue) == ["default"]

@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from unittest.mock import patch
 
@@ -13,6 +14,8 @@ from django.db import transaction
 from django.test.utils import CaptureQueriesContext, setup_test_environment, teardown_test_environment
 
 from scripts.generate import ROOT
+from shampoo_queue import App, JobFailed
+from shampoo_queue.django.databases import get_model
 from shampoo_queue.django.outbox_table import DjangoTable
 from tests.django.helpers import Site
 from tests.project.docs.pages import find_block
@@ -55,6 +58,34 @@ def test_task_runs_only_in_the_tests_own_worker(site: Site, monkeypatch: pytest.
     result.refresh()
     assert (result.status, sorted(site.tasks.calls)) == ("SUCCESSFUL", [("in a transaction",), ("outside",)])
     assert not site.queue.shampoo.ops.jobs().entries
+
+
+def enqueue_from_job(site: Site, *, in_transaction: bool) -> None:
+    app = App()
+
+    @app.job(max_attempts=1)
+    def bill() -> None:
+        with transaction.atomic() if in_transaction else nullcontext():
+            site.tasks.echo.enqueue("from a job")
+
+    with app.testing():
+        bill.enqueue().result()
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_job_under_app_testing_sends_no_task_to_the_real_queue(site: Site, in_transaction: bool) -> None:
+    with pytest.raises(JobFailed, match="cannot use a real queue"):
+        enqueue_from_job(site, in_transaction=in_transaction)
+    assert not site.queue.shampoo.ops.jobs().entries
+    assert not get_model().objects.exists()
+
+
+@pytest.mark.usefixtures("_under_test")
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_job_under_app_testing_may_use_the_private_queue(site: Site, in_transaction: bool) -> None:
+    enqueue_from_job(site, in_transaction=in_transaction)
+    site.run(site.tasks.echo, "outside")
+    assert sorted(site.tasks.calls) == [("from a job",), ("outside",)]
 
 
 @pytest.mark.usefixtures("_under_test")

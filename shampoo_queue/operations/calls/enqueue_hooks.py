@@ -17,6 +17,7 @@ class EnqueueHooks:
 
     Attributes:
         inherit_project: An app sets this. It returns the project that new jobs and batches take from the running job.
+            It may raise `InvalidArgument`, so call it only for one that names no project, lane or batch.
     """
 
     def __init__(self) -> None:

@@ -7,7 +7,7 @@ fails, its error's `resend` sends it again, and leaves alone the calls that alre
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobCreateResult, JobRenewResult
@@ -61,13 +61,13 @@ def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[
     """
     copies: list[Any] = []
     projects = []
-    default = caller.find_default_project()
+    find_default = cache(caller.find_default_project)
     for job in jobs:  # Copy first, so that nothing is sent if iterating the jobs raises.
         project = None
         if isinstance(job, (dict, Mapping)):  # Anything else gets its error later, like other invalid jobs.
             job = dict(job)
-            if default and job.get("project") is None and job.get("lane_id") is job.get("batch_id") is None:
-                job["project"] = default
+            if job.get("project") is job.get("lane_id") is job.get("batch_id") is None and find_default():
+                job["project"] = find_default()
             project = job.get("project")
         copies.append(job)
         projects.append(project)

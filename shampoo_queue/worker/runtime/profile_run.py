@@ -101,7 +101,7 @@ class ProfileRun:
     def create_job(self, lease: Lease) -> Job:
         """Return the job that a handler receives."""
         lease_handle = WorkerLeaseHandle(lease, self._client, self._on_lost, self.machine.shutdown)
-        return Job.from_claim(lease.claim, self._shampoo.profile, lease_handle, self._is_shared)
+        return Job.from_claim(lease.claim, self._shampoo.profile, lease_handle, self._is_shared, self._shampoo.url)
 
     def is_responsive(self) -> bool:
         """Return `Stats.responsive` for this profile."""

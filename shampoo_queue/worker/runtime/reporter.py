@@ -16,6 +16,7 @@ from shampoo_queue.util import trace
 from shampoo_queue.util.clock import now
 from shampoo_queue.worker import django_connections
 from shampoo_queue.worker.hooks import Hooks, JobResult
+from shampoo_queue.worker.outside_jobs import mark_outside_jobs
 from shampoo_queue.worker.runtime import line_budget
 from shampoo_queue.worker.runtime.helper_threads import PeriodicThread, SerialThread
 from shampoo_queue.worker.state.commands import Log, ReportDone, ReportFailure, ReportLost
@@ -172,7 +173,9 @@ def _log_dropped_calls(count: int) -> None:
 
 def call_hook(hook: Callable[..., Any], *arguments: object) -> None:
     """Call a job hook in a new context, and log its exception."""
+    context = Context()
+    context.run(mark_outside_jobs)
     try:
-        Context().run(hook, *arguments)
+        context.run(hook, *arguments)
     except BaseException:
         log.exception("hook %s failed", getattr(hook, "__qualname__", "?"))

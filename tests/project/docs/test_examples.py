@@ -143,10 +143,9 @@ def test_job_for_another_language_stays_queued(queue: Queue, monkeypatch: pytest
     monkeypatch.setenv("SHAMPOO_URL", queue.engine.url)
     monkeypatch.setenv("SHAMPOO_PROFILE", queue.profile)
     declaration = find_block("docs/how-to/other-languages.md", "python")
-    module = import_example("example", f"{declaration}\napp = App()\n@app.job\ndef own(): ...", monkeypatch)
+    module = import_example("example", f"{declaration}\n@app.job\ndef own(): ...", monkeypatch)
     module.app.run(burst=True)
-    module.app.close()
-    with closing(module.node):
+    with closing(module.app):
         claim = client.job_claim(kind="greet")
         assert claim.payload == '{"name":"Ada"}'
         # The result of examples/worker.mjs must fit the declaration.

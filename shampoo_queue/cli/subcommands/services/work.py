@@ -21,6 +21,7 @@ from shampoo_queue.shell.handler import Settings, build_worker
 from shampoo_queue.shell.inspection import check_command, check_foreground
 from shampoo_queue.shell.pipefail import check_pipes
 from shampoo_queue.worker import Stats, Worker
+from shampoo_queue.worker.outside_jobs import announce_command
 from shampoo_queue.worker.telemetry import enable_loggers, log
 
 
@@ -128,6 +129,7 @@ def work(
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
         if command is None:
+            announce_command(names_several="*" in options["projects"] or len(set(options["projects"])) > 1)
             worker = _configure(_load_app(target or ""), kinds).only(kinds)
         else:
             worker = _build_exec_worker(command, kinds, checkouts, concurrency=concurrency or 1, **limits)
