@@ -7,10 +7,10 @@ import re
 from itertools import takewhile
 from typing import NamedTuple
 
+from shampoo_queue.shell.step_rules import is_question
 from shampoo_queue.shell.syntax import Command, Pipeline, Script
 
 _TEST_PROGRAMS = ("test", "[")
-_QUESTION = re.compile(r"[ef]?grep\b.*\s(?:-[a-zA-Z]*q|--quiet)")
 _GREP = re.compile(r"""(?:(?:command|env|\w+=\S*) )*['"\\]?(?:\S*/)?[efz]?grep['"]?(?!\S)""")
 _LOOP = re.compile(r"(?:for|while|until)\s")
 _KILL_PROGRAMS = frozenset({"kill", "pkill", "killall"})
@@ -21,7 +21,6 @@ _FAILS = re.compile(
     r"[\s;]*[})]?(?:\s*\d?>[>&]?\s*[^\s;]+)*",
     re.DOTALL,
 )
-_ONLY_CLOSES = re.compile(r"(?:[\s;})]|done|fi|<\s*\S++)++")
 # The next command looks at `$?`, or saves it in a variable.
 _READS_STATUS = re.compile(r"""[\s;]*(?:(?:if|case|test|\[+) [^;\n]*\$\?|(?P<variable>\w+)="?\$\?)""")
 
@@ -31,7 +30,7 @@ class Pipe(NamedTuple):
 
     pipeline: Pipeline
     is_tested: bool  # the command acts on its status, so a failure is not reported
-    is_retried: bool  # it comes before `&& break` or `&& return`, so only its last run is reported
+    is_retried: bool  # it comes before `&& break`, `&& return` or `&& exit 0`, so only its last run is reported
     retry_loop: Command | None  # the loop that this leaves. When that starts again, its earlier failure stands
 
 
@@ -65,24 +64,7 @@ def list_tested_calls(script: Script) -> list[Command]:
     """Return the tested commands that may call one of the script's functions, and thereby test its pipes."""
     tested = _list_tested(script)
     stages = [stage for pipeline in script.pipelines if _is_within(pipeline, tested) for stage in pipeline.stages]
-    return [stage for stage in stages if stage.words and _may_call(script, stage.words[0].text)]
-
-
-def list_final_questions(script: Script, pipes: list[Pipeline]) -> list[Pipeline]:
-    """Return the tests that can decide a writer's status, although their "no" is not a failure.
-
-    An example is the ``[`` in ``for f in *; do [ -f $f ] && echo $f; done | sort``.
-    """
-    writers = [stage for pipe in pipes for stage in pipe.stages[:-1]]
-    later = {other.start for pipeline in script.pipelines for _, other in pipeline.following}
-    questions = []
-    for pipeline in script.pipelines:
-        starts_list = pipeline.start not in later and {operator for operator, _ in pipeline.following} == {"&&"}
-        if starts_list and not pipeline.is_condition and _is_tested(script, pipeline):
-            _, final = pipeline.following[-1]
-            if any(_ONLY_CLOSES.fullmatch(script.text, final.end, writer.end) for writer in writers):
-                questions.append(pipeline)
-    return questions
+    return [stage for stage in stages if _may_call(script, stage.program)]
 
 
 def _may_call(script: Script, program: str) -> bool:
@@ -103,13 +85,13 @@ def _is_tested(script: Script, pipeline: Pipeline) -> bool:
     ``&& upload`` and ``|| exit 1`` only stop at a failure, so they test nothing but a question such as ``grep -q``.
     """
     last = pipeline.stages[-1]
-    if pipeline.is_condition or (last is pipeline.stages[0] and last.words and last.words[0].text in _TEST_PROGRAMS):
+    if pipeline.is_condition or (last is pipeline.stages[0] and last.program in _TEST_PROGRAMS):
         return True
     for operator, other in pipeline.following:
         if operator == "||" and not _always_fails(script, other):
             return True
     if pipeline.following:
-        return bool(_QUESTION.match(script.text, last.start, last.end))
+        return ends_in_search(pipeline) and is_question(script, pipeline)
     reader = _READS_STATUS.match(script.text, pipeline.end)
     if reader and reader["variable"]:
         return not re.search(rf"""\bexit "?\$\{{?{reader["variable"]}\b""", script.text)
@@ -117,16 +99,22 @@ def _is_tested(script: Script, pipeline: Pipeline) -> bool:
 
 
 def _find_exit(script: Script, pipeline: Pipeline) -> Command | None:
-    """Return the ``break`` or ``return`` that a pipeline's success leads to, also as in ``&& { echo ok; break; }``."""
+    """Return the ``break`` or the like that a pipeline's success leads to, also as in ``&& { echo ok; break; }``."""
     on_success = [other for _, other in takewhile(lambda pair: pair[0] == "&&", pipeline.following)]
     commands = (each.stages[0] for each in script.pipelines if _is_within(each, on_success))
-    return next((each for each in commands if each.words and each.words[0].text in ("break", "return")), None)
+    return next((each for each in commands if _is_exit(each)), None)
+
+
+def _is_exit(command: Command) -> bool:
+    if command.program == "exit":
+        return all(word.text == "0" for word in command.words[1:])
+    return command.program in ("break", "return")
 
 
 def _find_left_loop(script: Script, step: Command) -> Command | None:
-    """Return the innermost loop around a plain ``break``, and the outermost around ``break 2`` or ``return``."""
-    stages = sorted(stage for pipeline in script.pipelines for stage in pipeline.stages)
-    loops = [each for each in stages if each.start < step.start < each.end and _LOOP.match(script.text, each.start)]
+    """Return the innermost loop around a plain ``break``, and the outermost around any other exit."""
+    around = [each for each in script.commands if each.start < step.start < each.end]
+    loops = [each for each in around if _LOOP.match(script.text, each.start)]
     if not loops:
         return None
     return loops[-1] if [word.text for word in step.words] == ["break"] else loops[0]
@@ -148,7 +136,7 @@ def _is_detached(script: Script, pipeline: Pipeline) -> bool:
 
     The search wraps around to the start of the command, where a function may have either.
     """
-    commands = sorted(stage for each in script.pipelines for stage in each.stages if stage.words)
+    commands = [command for command in script.commands if command.words]
     for command in sorted(commands, key=lambda command: command.start < pipeline.end):
         words = [word.text.rpartition("/")[2] for word in command.words]  # so that /bin/kill counts too
         if words[0] == "wait" or (_KILL_PROGRAMS.intersection(words) and "-0" not in words):

@@ -94,7 +94,9 @@ class Run(NamedTuple):
     exceeded: AttemptError | None
 
 
-def supervise(process: subprocess.Popen[bytes], job: Job, time_limit: float | None, idle_limit: float | None) -> Run:
+def supervise(
+    process: subprocess.Popen[bytes], job: Job, stdin: str, time_limit: float | None, idle_limit: float | None
+) -> Run:
     """Wait for a command whose three standard streams are pipes, then kill what it has left behind.
 
     The limits are in seconds. If the job is lost meanwhile, this process is killed, so the call does not return.
@@ -105,7 +107,7 @@ def supervise(process: subprocess.Popen[bytes], job: Job, time_limit: float | No
     exceeded = None
     try:
         with running_command():
-            pipes = _Pipes(process, job.payload, output)
+            pipes = _Pipes(process, stdin, output)
             while not exceeded and process.poll() is None:
                 if now() >= timeout_at:
                     exceeded = AttemptError("TimeLimitExceeded", f"time limit of {time_limit:g} s exceeded")

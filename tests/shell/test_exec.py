@@ -59,6 +59,12 @@ def test_stdout_becomes_the_result(harness: Harness) -> None:
     assert [harness.conductor.result(job_id, timeout=0) for job_id in jobs] == list(expected.values())
 
 
+def test_loop_reads_the_last_line_of_the_payload(harness: Harness) -> None:
+    job_id = enqueue(harness, "a\nb")
+    burst(harness, "--exec", 'while read -r line; do echo "<$line>"; done')
+    assert harness.conductor.result(job_id, timeout=0) == "<a>\n<b>"
+
+
 def test_failure_is_retried_with_stderr_stored_and_logged(harness: Harness) -> None:
     job_id = enqueue(harness, r"os.write(2, b'first\n' + b'\xff.\n' * 50_000 + b'no disk\n'); sys.exit(127)")
     log = Cli(harness.queue).process(*WORK, "--burst", "--log-format", "json", env=harness.env).err
@@ -234,7 +240,7 @@ def burst_with_broken(harness: Harness, functions: str, error: str, *options: st
 @pytest.mark.parametrize(
     "function, last_event, attempts",
     [
-        ("pipes.Output.add", "failed", 1),
+        ("streams.Output.add", "failed", 1),
         pytest.param("handler.check_command", "failed", 1, marks=pytest.mark.integration),
         pytest.param("handler.build_environment", "deferred", 0, marks=pytest.mark.integration),
     ],

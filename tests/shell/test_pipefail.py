@@ -3,23 +3,16 @@
 import shlex
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.shell import inspection
-from shampoo_queue.shell.inspection import SHELL
 from shampoo_queue.shell.pipefail import FailedStage, check_pipes, prepare
-from tests.support.programs import require
-from tests.worker.helpers import TIMEOUT
+from tests.shell.commands import FUNCTIONS, _shell, run  # noqa: F401
 
 PYTHON = shlex.join([sys.executable, "-ISc"])
 ENDLESS = "while True: print('1\\n' * 10_000)"
-# Stand-ins for programs, so that these tests need only the shell.
-FUNCTIONS = """dump() { echo half; return 3; }; copy() { while read -r line; do echo "$line"; done; }
-first() { read -r line; echo "$line"; }; grep() { read -r line; [ "$line" = "$2" ]; }
-"""
 
 FAILING = [
     "dump | copy",
@@ -63,6 +56,9 @@ FAILING = [
     "for n in 1 2; do [ $n = 2 ] && dump; done | copy",
     "{ [ a ] && dump | copy; } | copy",
     "{ dump && echo more; } | copy",
+    "{ dump && echo more; echo last; } | copy",
+    "for n in 1 2; do dump && [ $n = 1 ] && echo $n; done | copy",
+    "{ dump; echo more; } | copy & wait",
     "exit 3 | copy",
     f"exec {PYTHON} 'raise SystemExit(3)' | copy",
     f"dump | copy; exec {PYTHON} pass",
@@ -101,13 +97,16 @@ ORDINARY = [
     "{ dump || true; } | copy",
     "for n in 1 2; do [ $n = 1 ] && echo $n && echo more; done | copy",
     "while read n; do echo $n | grep -q 1 && echo $n | copy; done < /dev/stdin | copy",
+    "for n in 1 2; do echo $n && [ $n ] && [ $n = 1 ] && echo first; done | copy",
+    "for n in 1 2; do ! [ $n = 2 ] && echo $n; done | copy",
+    "for n in sh missing; do command -v $n && echo found; done | copy",
     "{ true || [ a = b ] && echo a; } | copy",
     "{ dump | copy; echo done; } || true",
     "a=$(dump | copy) || true; echo $a",
     '[ "$(dump | copy)" = half ]',
     "echo a | dump",
     "echo a | false; echo $?",
-    "echo a | false && echo no; echo done",
+    "echo a | false && echo no || true; echo done",
     "false; echo $? | copy",
     "set -e; false && :; echo $? | copy; echo a | false; echo never",
     'set -- a "b c"; for word; do echo "$word $#" | copy; done',
@@ -165,29 +164,14 @@ RETRIES = [
     "for n in 1 2; do WRITER | copy && break; done",
     "for n in 1 2; do WRITER | copy && echo ok && break; done",
     "for n in 1 2; do WRITER | copy && { echo ok; break; }; done",
+    "(for n in 1 2; do WRITER | copy && echo ok && exit 0; done; exit 1) && :",
+    "(for n in 1 2; do WRITER | copy && { echo ok; exit; }; done; exit 1) && :",
     "for n in 1 2; do a=$(WRITER | copy) && break; done",
     "set +e; f() { for n in 1 2; do WRITER | copy && return 0; done; }; f",
     "for host in a b; do for n in 1; do WRITER | copy && break 2; done; done",
     "set +e; f() { for host in a b; do for n in 1; do WRITER | copy && return; done; done; }; f",
     "printf '1\\n2\\n' | while read n; do WRITER | copy && break; done | copy",
 ]
-
-
-@pytest.fixture(autouse=True, params=[SHELL, pytest.param("bash", marks=pytest.mark.integration)])
-def _shell(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Use this machine's shell, and then bash under the name `sh`, as Fedora and macOS have it."""
-    monkeypatch.chdir(tmp_path)
-    if request.param == "bash":
-        (tmp_path / "sh").symlink_to(require("bash"))
-        for module in ("pipefail", "inspection"):
-            monkeypatch.setattr(f"shampoo_queue.shell.{module}.SHELL", str(tmp_path / "sh"))
-
-
-def run(text: str, *, is_check: bool = False) -> tuple[int, bytes, bytes, FailedStage | None]:
-    pipe = subprocess.PIPE
-    with prepare(text, is_check=is_check) as command, command.start(stdin=pipe, stdout=pipe, stderr=pipe) as process:
-        stdout, stderr = process.communicate(b"payload\n", TIMEOUT)
-        return process.returncode, stdout, stderr, command.find_failed_stage()
 
 
 @pytest.mark.parametrize("command", FAILING)
@@ -233,31 +217,6 @@ def test_every_run_of_another_pipe_counts() -> None:
     assert run(f"{FUNCTIONS}{FLAKY}for n in 1 2; do flaky | copy && echo ok; done")[3]
 
 
-@pytest.mark.parametrize(
-    "command",
-    [
-        "dump; echo next",
-        "dump\necho next",
-        "echo a | dump; echo next",
-        "for n in 1 2; do dump; done; echo next",
-        "{ dump; echo next; } | copy",
-        "dump 'echo $?' \\$?; echo next # $?",
-        "dump <<'END'\n$?\nEND\necho next",
-    ],
-)
-def test_failed_step_ends_the_command(command: str) -> None:
-    assert run(FUNCTIONS + command)[:2] == (3, b"half\n")
-
-
-@pytest.mark.parametrize(
-    "command",
-    ["set +e; dump", "dump || true", "dump; a=$?", "dump; : \"it's ${?}, isn't it\"", "a=`dump; echo $?`; dump"],
-)
-def test_command_can_handle_its_own_steps(command: str) -> None:
-    status, stdout, *_ = run(f"{FUNCTIONS}{command}; echo next")
-    assert (status, stdout) == (0, b"half\nnext\n")
-
-
 @pytest.mark.parametrize("command", ["dump | copy && echo next", "dump | copy; echo next"])
 def test_failed_pipe_stops_the_steps_that_depend_on_it(command: str) -> None:
     assert run(FUNCTIONS + command)[:2] == (3, b"half\n")
@@ -286,7 +245,7 @@ def test_head_only_shortens_the_output_of_a_check(writer: str, status: int) -> N
 
 
 def test_pipe_fails_if_the_command_sets_pipefail_only_where_that_exists() -> None:
-    assert run(FUNCTIONS + "(set -o pipefail) 2>/dev/null && set -o pipefail; dump | copy")[0] == 3
+    assert run(FUNCTIONS + "(set -o pipefail) 2>/dev/null && set -o pipefail || true; dump | copy")[0] == 3
 
 
 def test_writer_that_waits_for_its_reader_to_leave_is_not_kept_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -306,10 +265,10 @@ def test_stage_is_named_without_its_options(command: str, name: str) -> None:
     assert run(FUNCTIONS + command)[3] == FailedStage(name, 3)
 
 
-@pytest.mark.parametrize("command", ["true", "a || b", "a 'b | c'", "! a | grep b", 'a | b; exit "$PIPESTATUS"'])
+@pytest.mark.parametrize("command", ["true", "a || b", "a 'b | c'", "! a | grep b", "cd a && b"])
 def test_command_without_a_pipe_to_judge_runs_as_it_is(command: str) -> None:
     with prepare(command) as prepared, prepared.start(stderr=subprocess.DEVNULL) as process:
-        assert process.args in ([inspection.SHELL, "-c", command], [inspection.SHELL, "-ec", command])
+        assert process.args == [inspection.SHELL, "-ec", command]
 
 
 @pytest.mark.parametrize("command", ["eval 'a | b'", r"echo `a \`b | c\``", "exec 3>a 4>a 5>a 6>a 7>a 8>a; a | b"])

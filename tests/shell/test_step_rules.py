@@ -1,0 +1,221 @@
+"""A failed step ends a command, and `-e` cuts nothing short whose status nobody would see."""
+
+import itertools
+import os
+import subprocess
+
+import pytest
+
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.shell import inspection
+from shampoo_queue.shell.pipefail import check_pipes, prepare
+from tests.shell.commands import FUNCTIONS, _shell, run  # noqa: F401
+
+# Each ends at `dump`.
+ENDING = [
+    "dump",
+    "echo a | dump",
+    "for n in 1 2; do dump; done",
+    "{ dump; echo next; } | copy",
+    "dump 'echo $?' \\$? # $?",
+    "dump <<'END'\n$?\nEND",
+    # Another step's status is read.
+    "dump; true || [ $? -eq 5 ]",
+    "dump; true; a=$?",
+    "false; a=$?; dump",
+    "a=`false; echo $?`; dump",
+    "dump; f() { return $?; }",
+    "dump; [ a ] && echo $?",
+    "dump; if true; then echo $?; fi",
+    "if true; then dump; else echo $?; fi",
+    "case a in a) dump;; b) echo $?;; esac",
+    "dump; : $(true; echo $?)",
+    "dump; trap 'echo $?' EXIT",
+    # Lists.
+    "dump && echo upload; echo remove",
+    "true && dump && echo upload",
+    "dump &&\n  # why\n  echo upload",
+    'dump && echo "status $?"',
+    "dump <<END && echo upload\ntext\nEND",
+    "dump && [ -s out ] && echo upload",
+    "[ a ] && dump && echo upload",
+    "! false && dump && echo upload",
+    "false || dump && echo upload",
+    "echo a | dump && echo upload",
+    "dump && { echo upload || exit 1; }",
+    "{ dump && [ a ]; } && echo upload",
+    "dump 'grep -q' && echo upload",
+    "for n in 1 2; do dump && echo upload; done",
+    "f() { dump && echo upload; echo remove; }; f",
+    "(dump && echo upload; echo remove)",
+    # The status of these is not discarded.
+    "exec 3>&1; a=$(dump >&3; echo more)",
+    'exec 3>&1; a="$(true)" b="in $(dump >&3 && true; dump >/dev/null; echo more) quotes"',
+    "exec 3>&1; a=`dump >&3; echo more`",
+    "{ dump; echo more; } & wait $!",
+    "trap : USR1; kill -s USR1 $$; dump",
+]
+# Each does what it does in a shell without `-e`.
+GOING_ON = [
+    "set +e; dump",
+    "set +e; dump && echo no; echo $?; dump && echo no; true && dump && echo no",
+    "dump || true",
+    # The step's status is read.
+    "dump; a=$?; echo $a",
+    "dump # why\n\necho \"it's ${?}, isn't it\"",
+    "dump; if [ $? = 3 ]; then echo three; fi",
+    "dump; case $? in 3) echo three;; esac",
+    "dump; { echo $?; }",
+    'dump; echo "$(true) $(echo $?)"',
+    "dump; echo `echo $?`",
+    "dump; copy <<END\n$?\nEND",
+    "dump <<END; echo $?\ntext\nEND",
+    "check() { echo $?; }; dump; check",
+    "report() { echo $?; }; check() { report; }; dump; check",
+    "f() { dump; return $?; }; f; echo $?",
+    "(dump); echo $?",
+    "a=$(dump); echo $?",
+    "true && dump; echo $?",
+    "dump && echo no; echo $?",
+    "n=0; dump; until [ $? = 0 ]; do n=$((n + 1)); [ $n = 3 ]; done; echo $n",
+    # Lists that are tested, or that allow a failure.
+    "dump && echo no || echo failed",
+    "if dump && echo no; then echo no; fi",
+    "f() { dump && echo no; echo more; }; if f; then echo yes; fi",
+    "dump && :",
+    "dump && echo no && true",
+    "for n in 1 2; do dump && break; done",
+    "for n in 1 2; do dump && continue; echo more; done",
+    "for n in 1 2; do dump && { echo no; break; }; done",
+    "f() { dump && return; echo more; }; f",
+    "dump && exit 0",
+    # Questions.
+    "[ a = b ] && echo no",
+    "test a = b && dump && echo no",
+    "true && [ a = b ] && dump && echo no",
+    "! true && echo no",
+    "command -v missing >/dev/null && echo no",
+    "echo a | grep -q b && echo no",
+    "{ [ a = b ] || [ a = c ]; } && echo no",
+    "cmp() { false; }; cmp -s a b && echo no",
+    "diff() { false; }; LC_ALL=C diff -rq a b && echo no",
+    "git() { false; }; git -C a diff --cached --quiet && echo no",
+    "echo a | grep -iq 'b c' && echo no",
+    # The shell discards the status.
+    "for n in $(false; echo a); do echo $n; done",
+    'echo "$(dump; echo more)" `dump; echo more`',
+    'echo "$(dump && echo no; echo more)"',
+    'f() { dump; echo more; }; echo "$(f)" "${unset:-$(f)}" "$()"',
+    'export a="$(dump; echo more)"; echo "$a"',
+    'a=$(dump; echo more) b=$(true); echo "$a"',
+    "a=$(dump; echo more) eval 'echo $a'",
+    'a=$(echo "$(dump; echo more)"); echo "$a"',
+    "case $(false; echo a) in a) echo yes;; esac",
+    "copy <<END\n$(dump; echo more)\nEND",
+    "trap 'dump; echo more' EXIT",
+    "trap 'dump; echo more; # why' EXIT",
+    'a=more; trap -- "dump; echo $a" 0',
+    "clean() { dump; echo more; }; trap clean EXIT",
+    "trap 'echo $?; dump' EXIT; exit 7",
+    "trap 'a=$?; dump; exit $a' EXIT; exit 7",
+    "trap 'dump; echo more' USR1; kill -s USR1 $$",
+    "trap '' USR1; trap - EXIT; trap INT; trap",
+    "trap : EXIT\nmissing || true",
+    "{ dump; echo more; } & wait",
+    "(dump && echo no; echo more)& wait",
+    "for n in 1 2; do dump; done & wait",
+    "f() { dump; echo more; }; f & wait",
+    "echo a | { dump; copy; } & wait",
+]
+IN_BASH = [
+    "[[ a == b && c ]] && echo no",
+    "a=1; (( a && 0 )) && echo no; (( a && (a + 1) ))",
+    'echo a > file; echo "$(< file)"',
+    "copy < <(dump; echo more)",
+    "dump | false; echo ${PIPESTATUS[@]}",
+    "dump | true && echo ${PIPESTATUS[@]}",
+    r"echo $'a\' && b; c\'' && echo yes",
+]
+
+
+def run_plainly(text: str) -> tuple[int, bytes, bytes, None]:
+    plain = subprocess.run([inspection.SHELL, "-c", text], input=b"payload\n", capture_output=True, check=False)
+    return plain.returncode, plain.stdout, plain.stderr, None
+
+
+@pytest.mark.parametrize("command", ENDING)
+def test_failed_step_ends_the_command(command: str) -> None:
+    assert run(f"{FUNCTIONS}{command}\necho next")[:2] == (3, b"half\n")
+
+
+@pytest.mark.parametrize("command", GOING_ON)
+def test_command_goes_on(command: str) -> None:
+    text = f"{FUNCTIONS}{command}\necho next"
+    assert run(text) == run_plainly(text)
+
+
+def test_syntax_of_bash_keeps_its_meaning() -> None:
+    is_bash = run_plainly("echo $BASH_VERSION")[1].strip()
+    for command in IN_BASH if is_bash else []:
+        text = f"{FUNCTIONS}{command}\necho next"
+        assert run(text) == run_plainly(text), command
+    assert run(FUNCTIONS + "dump; true | true; echo ${PIPESTATUS[0]}")[:2] == (3, b"half\n")
+
+
+@pytest.mark.parametrize("length", [2, pytest.param(3, marks=pytest.mark.integration)])
+def test_every_list_ends_the_command_exactly_if_a_step_fails_with_no_alternative(length: int) -> None:
+    statuses = {"echo ok": 0, "dump": 3, "[ a ]": 0, "[ ]": 1}
+    output = {"echo ok": b"ok\n", "dump": b"half\n"}
+    for steps in itertools.product(statuses, repeat=length):
+        for operators in itertools.product(["&&", "||"], repeat=length - 1):
+            ran = [0]
+            for index, operator in enumerate(operators, 1):
+                if (statuses[steps[ran[-1]]] == 0) == (operator == "&&"):
+                    ran.append(index)
+            last = ran[-1]
+            status = statuses[steps[last]] if steps[last] == "dump" or last == length - 1 else 0
+            stdout = b"".join(output.get(steps[index], b"") for index in ran) + (b"" if status else b"next\n")
+            command = " ".join(itertools.chain(*zip(steps, [*operators, "; echo next"], strict=True)))
+            assert run(FUNCTIONS + command)[:2] == (status, stdout), command
+
+
+def test_last_question_decides_the_status_of_the_command() -> None:
+    assert run("[ -e built ] && echo tested")[0] == 1
+
+
+def test_background_subshell_stays_one_process() -> None:
+    os.mkfifo("gate")
+    command = "(trap 'echo stopped; exit' TERM; : > gate; while :; do :; done) & : < gate; kill $!; wait"
+    assert run(command)[:2] == (0, b"stopped\n")
+
+
+def test_trace_shows_only_the_steps_of_the_command() -> None:
+    text = 'set -x; true && echo "$(echo a)"; echo b'
+    assert run(text) == run_plainly(text)
+
+
+@pytest.mark.parametrize(
+    ("command", "stdin"),
+    [
+        ("read a", "a\nb\n"),
+        ("while IFS= read -r a; do b < c; done > d", "a\nb\n"),
+        ("while read a; do read b <&3; done 3< c", "a\nb\n"),
+        ("while read a; do :; done < /dev/stdin", "a\nb\n"),
+        ("a=`read b; echo $b`", "a\nb\n"),
+        ("wc -c", "a\nb"),
+        ("echo read; a 'read b'", "a\nb"),
+        ("read a < b; wc -c", "a\nb"),
+        ("while read a; do :; done <<END\nb\nEND", "a\nb"),
+    ],
+)
+def test_payload_ends_in_a_newline_only_for_read(command: str, stdin: str) -> None:
+    with prepare(command) as prepared:
+        assert [prepared.format_input(payload) for payload in ("a\nb", "a\n", "")] == [stdin, "a\n", ""]
+
+
+def test_unknown_syntax_is_refused_only_if_it_could_hide_a_failure() -> None:
+    with pytest.raises(ConfigurationError, match=r"--exec has a step whose failure would go unnoticed.*a script"):
+        check_pipes(r"a=`b \"c\" && d; e`", "--exec")
+    command = r"echo `false; echo \`echo a\``"
+    check_pipes(command, "--exec")
+    assert run(command)[:2] == (0, b"a\n")
