@@ -3,7 +3,8 @@
 Two errors do if they differ only in what varies from job to job: IDs, numbers and quoted values. What tells one outage
 from another still counts, even if it is a number or is quoted: hosts, services, ports, statuses and exit codes.
 
-No such rule is always right, so each exact message within a cause has an ID too, which selects only its jobs.
+No such rule is always right, so each message within a cause has an ID too, which selects only its jobs. Two errors of a
+cause are one message if they differ only in IDs and numbers.
 """
 
 import hashlib
@@ -40,12 +41,14 @@ _HOSTS = r"""(?ix)
     | (?<![\w.-]) ( (?: localhost | [a-z][a-z_-]*+[\d.][\w.-]*+ ) :\d{2,5} ) (?![\w:])       # db1:5432
     | (?<![\w.@-]) ( [\w.-]{1,253} \.(?:com|net|org|io|dev|cloud|internal|local|svc) ) (?![\w@-])
     """
-_VARIABLE_TEXT = r"""(?x)
+_QUOTED = r"""
     # The opening quote of a whole message, such as that of a repr or a JSON body. Its text is no value, so it stays.
     (?: (?<=Error)\( | (?<=Exception)\( | \(\d+,\  | ['"] (?:error|message|msg|detail|reason|code|type) ['"] :\ ? ) ['"]
     | (?<!\w) b? (?P<quote>['"`]) .{0,500}? (?P=quote) (?!\w)    # a quoted value
     | [\u2018\u201c\u00ab] .{0,500}? [\u2019\u201d\u00bb] (?!\w)
-    | (?i: (?<=such\ )|(?<=unknown\ ) ) (?:user|customer|account|tenant) :?\ [\w.@+-]+     # a name without quotes
+    """
+_IDS = r"""
+    (?i: (?<=such\ )|(?<=unknown\ ) ) (?:user|customer|account|tenant) :?\ [\w.@+-]+     # a name without quotes
     | (?<![\w.+-]) [\w.+-]+ @ [\w.-]* \w                         # an email address
     | (?<![\w-]) [\w-]* \d [\w-]* (?: [.,:+] \d [\w-]* )*        # a number, a time, or a word with a digit
     | \b (?: [a-f]{6,} | [a-z]+_[a-z]*[A-Z][A-Za-z]* ) \b        # a random ID that happens to have no digit
@@ -61,9 +64,9 @@ def identify_cause(job: JobInfo) -> str:
     return _digest(job, error if job.cancelled else generalize(error))
 
 
-def identify_message(job: JobInfo, error: str) -> str:
-    """Return a short ID for a job's kind and label, and an exact error."""
-    return _digest(job, f"\0{error}")
+def identify_message(job: JobInfo, cause: str) -> str:
+    """Return a short ID for a job's error within its cause."""
+    return _digest(job, cause + re.sub(_IDS, "#", job.last_error or "", flags=re.VERBOSE))
 
 
 def _digest(job: JobInfo, pattern: str) -> str:
@@ -74,4 +77,5 @@ def _digest(job: JobInfo, pattern: str) -> str:
 def generalize(error: str) -> str:
     """Return text that is equal for errors with the same cause."""
     hosts = [part for groups in re.findall(_HOSTS, error) for part in groups if part]
-    return "\n".join([re.sub(_VARIABLE_TEXT, "#", error), *re.findall(_CODES, error), *hosts])
+    pattern = re.sub(f"{_QUOTED} | {_IDS}", "#", error, flags=re.VERBOSE)
+    return "\n".join([pattern, *re.findall(_CODES, error), *hosts])

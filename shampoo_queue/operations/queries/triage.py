@@ -7,7 +7,7 @@ import math
 import re
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from datetime import datetime
@@ -19,7 +19,7 @@ from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.queries.causes import generalize, identify_cause, identify_message
 from shampoo_queue.operations.queries.paging import MAX_PAGE_SIZE, Page
-from shampoo_queue.operations.queries.records import STATUSES, JobListing, StatusFilter, preview_job
+from shampoo_queue.operations.queries.records import STATUS_FILTERS, STATUSES, JobListing, StatusFilter, preview_job
 from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.protocol import Operation
@@ -43,10 +43,14 @@ _GROUP_SECONDS = 5
 _SAMPLE_SIZE = 20
 _MAX_MESSAGES = 10
 _MAX_TRACED_GROUPS = 100
+_LOCAL_FILTERS = ("status", "cause", "error", "no_holder")  # those of a `JobFilter` that no listing takes as they are
 
 
 class FailureMessage(NamedTuple):
-    """One exact error within a `FailureGroup`. Its ``cause`` selects only its ``jobs``, the ``retrying`` included."""
+    """The errors of a `FailureGroup` that differ only in numbers and IDs. ``text`` is one of them.
+
+    Its ``cause`` selects only its ``jobs``, the ``retrying`` included.
+    """
 
     cause: str
     text: str
@@ -63,7 +67,7 @@ class FailureGroup:
         count: The number of jobs. Those that are neither ``retrying`` nor ``exhausted`` have the status ``failed``.
         jobs: The latest 20 in brief, newest first.
         began_at: The earliest such failure that is still known.
-        message_count: How many different errors the jobs have.
+        message_count: How many different messages the jobs have.
         messages: The ten commonest of those.
     """
 
@@ -97,6 +101,7 @@ class Selection:
     events: dict[str, int] = field(default_factory=dict)
     sample: list[JobInfo] = field(default_factory=list)  # the first 20 jobs
     projects: set[str] = field(default_factory=set)  # those of all the jobs
+    cancelled: int = 0  # how many of the jobs were taken only because of `with_cancelled`
     partial: bool = False  # the search stopped at a limit, so more jobs may match
 
     def chunks(self) -> Iterator[dict[str, int]]:
@@ -123,7 +128,7 @@ def date_cancel_reason() -> str:
 def group_failures(
     scope: Scope,
     *,
-    status: StatusFilter | None = None,
+    status: str | None = None,
     kind: str | None = None,
     project: str | None = None,
     batch_id: str | None = None,
@@ -133,17 +138,21 @@ def group_failures(
 ) -> Operation[Failures]:
     """Group up to ``limit`` jobs of each failure status by kind and error. None reads them all.
 
-    With ``error``, only those of them count whose error or label contains that text, ignoring case.
+    With ``error``, only the jobs count whose error or label contains that text, ignoring case.
     """
-    statuses = _choose_statuses(status)
+
+    def has_text(job: JobInfo) -> bool:
+        return contains(job.last_error, error) or contains(job.label, error)
+
+    where = JobFilter(kind=kind, project=project, batch_id=batch_id)
     groups: dict[str, FailureGroup] = {}
     messages: dict[str, _MessageCounts] = defaultdict(_MessageCounts)  # by cause
     # Count each job only once. A retrying job can fail again during the scan, and so be listed twice.
     seen: set[str] = set()
     oldest: dict[str, JobInfo] = {}  # by cause
     partial = False
-    for listed in statuses:
-        listing = JobListing(scope, status=listed, kind=kind, project=project, batch_id=batch_id, brief=True)
+    for listed in _choose_statuses(status):
+        listing = where.open_listing(scope, listed, keep=has_text if error else None)
         cursor = None
         count = 0
         deadline = clock.now() + (_GROUP_SECONDS if limit else math.inf)
@@ -153,7 +162,7 @@ def group_failures(
             count += len(page.entries)
             report(f"{listed} jobs read", count, 0)
             for job in page.entries:
-                if job.job_id in seen or not (_contains(job.last_error, error) or _contains(job.label, error)):
+                if job.job_id in seen:
                     continue
                 seen.add(job.job_id)
                 cause = identify_cause(job)
@@ -161,14 +170,14 @@ def group_failures(
                 group.count += 1
                 group.retrying += listed == "retrying"
                 group.exhausted += listed == "exhausted"
-                messages[cause].add(job)
+                messages[cause].add(job, identify_message(job, cause))
                 group.jobs = sorted([*group.jobs, job], key=lambda each: -each.last_event)[:_SAMPLE_SIZE]
                 group.began_at = min(group.began_at or job.changed_at, job.changed_at)
                 oldest[cause] = min(oldest.get(cause, job), job, key=lambda each: each.created_at)
-        partial = partial or bool(cursor)
+        partial = partial or cursor != ""
     for cause, counts in messages.items():
         groups[cause].message_count = len(counts.jobs)
-        groups[cause].messages = counts.list_commonest(groups[cause].jobs[0])
+        groups[cause].messages = counts.list_commonest()
     ordered = sorted(groups.values(), key=lambda group: (group.jobs[0].cancelled, -group.count))
     for group in ordered[:_MAX_TRACED_GROUPS]:
         yield from _trace_beginning(scope, group, oldest[group.cause])
@@ -176,31 +185,40 @@ def group_failures(
 
 
 class _MessageCounts:
-    """Counts the jobs of one cause by their exact errors."""
+    """Counts the jobs of one cause by the IDs of their messages."""
 
     def __init__(self) -> None:
         self.jobs = Counter[str]()
         self.retrying = Counter[str]()
+        self.texts: dict[str, str] = {}
 
-    def add(self, job: JobInfo) -> None:
-        self.jobs[job.last_error or ""] += 1
+    def add(self, job: JobInfo, message: str) -> None:
+        self.texts.setdefault(message, job.last_error or "")
+        self.jobs[message] += 1
         if job.status == "retrying":
-            self.retrying[job.last_error or ""] += 1
+            self.retrying[message] += 1
 
-    def list_commonest(self, example: JobInfo) -> list[FailureMessage]:
+    def list_commonest(self) -> list[FailureMessage]:
         return [
-            FailureMessage(identify_message(example, text), text, count, self.retrying[text])
-            for text, count in self.jobs.most_common(_MAX_MESSAGES)
+            FailureMessage(message, self.texts[message], count, self.retrying[message])
+            for message, count in self.jobs.most_common(_MAX_MESSAGES)
         ]
 
 
-def _choose_statuses(status: StatusFilter | None) -> tuple[StatusFilter, ...]:
-    if status not in (None, *FAILURE_FILTERS):
-        raise InvalidArgument(f"status must be one of {', '.join(FAILURE_FILTERS)}")
-    return (status,) if status else FAILURE_STATUSES
+def _split_statuses(status: str | None, choices: Sequence[StatusFilter]) -> list[StatusFilter]:
+    """Return the statuses in a filter, which commas separate, in the order of ``choices``."""
+    names = [] if status is None else str(status).split(",")
+    if not set(names) <= set(choices):
+        raise InvalidArgument(f"status must be one of {', '.join(choices)}")
+    return [choice for choice in choices if choice in names]
 
 
-def _contains(text: str | None, part: str | None) -> bool:
+def _choose_statuses(status: str | None) -> Sequence[StatusFilter]:
+    return _split_statuses(status, FAILURE_FILTERS) or FAILURE_STATUSES
+
+
+def contains(text: str | None, part: str | None) -> bool:
+    """Return whether a search for ``part`` finds an error or label."""
     return not part or _fold(part) in _fold(text or "")
 
 
@@ -226,9 +244,13 @@ def _trace_beginning(scope: Scope, group: FailureGroup, oldest: JobInfo) -> Oper
 
 @dataclass(frozen=True, slots=True)
 class JobFilter:
-    """The filters of `list_jobs`, plus the ``cause`` of a group or a message, and text in the last ``error``."""
+    """The filters of `list_jobs`, plus the ``cause`` of a group or a message, and text in the last ``error``.
 
-    status: JobStatus | None = None
+    ``status`` may be several, with commas between them. ``state`` is the stored one. ``no_holder`` selects the jobs
+    whose owner named no holder.
+    """
+
+    status: str | None = None
     kind: str | None = None
     project: str | None = None
     lane_id: str | None = None
@@ -239,12 +261,16 @@ class JobFilter:
     batch_id: str | None = None
     holder: str | None = None
     group: str | None = None
+    state: str | None = None
+    no_holder: bool = False
 
-    def matches_error(self, job: JobInfo) -> bool:
-        """Return whether a job passes the ``cause`` and ``error`` filters."""
-        if self.cause and self.cause not in (identify_cause(job), identify_message(job, job.last_error or "")):
-            return False
-        return _contains(job.last_error, self.error)
+    def matches(self, job: JobInfo) -> bool:
+        """Return whether a job passes the filters that Redis does not apply."""
+        if self.cause:
+            cause = identify_cause(job)
+            if self.cause != cause and self.cause != identify_message(job, cause):
+                return False
+        return contains(job.last_error, self.error) and not (self.no_holder and job.holder)
 
     def may_select(self, job: JobInfo) -> bool:
         """Return whether a bulk action may take a listed job.
@@ -253,20 +279,23 @@ class JobFilter:
         job is not retried by accident.
         """
         is_named = self.cause or (self.batch_id and (job.reason or "").startswith(BATCH_CANCEL_REASON))
-        return bool(is_named or not job.cancelled) and self.matches_error(job)
+        return bool(is_named or not job.cancelled) and self.matches(job)
 
     def open_listing(self, scope: Scope, status: StatusFilter | None, **options: Any) -> JobListing:
         """Return a brief listing of the jobs with this status that pass the filters of `list_jobs`."""
-        filters = {name: value for name, value in asdict(self).items() if name not in ("status", "cause", "error")}
+        filters = {name: value for name, value in asdict(self).items() if name not in _LOCAL_FILTERS}
         return JobListing(scope, status=status, brief=True, **filters, **options)
 
 
-def list_failures(scope: Scope, where: JobFilter, *, limit: int, cursor: str | None = None) -> Operation[Page[JobInfo]]:
-    """Return one page of the matching jobs in brief: the retrying, then the exhausted, then the failed ones.
+def list_matching(scope: Scope, where: JobFilter, *, limit: int, cursor: str | None = None) -> Operation[Page[JobInfo]]:
+    """Return one page of the matching jobs in brief, status by status. A cause or an error implies a failure.
 
     The cursor is a status and the cursor of its listing, such as ``failed/17:ID``.
     """
-    statuses = _choose_statuses(where.status)
+    if where.cause or where.error:
+        statuses = _choose_statuses(where.status)
+    else:
+        statuses = _split_statuses(where.status, STATUS_FILTERS) or STATUSES
     first, _, position = (cursor or statuses[0]).partition("/")
     if first not in statuses:
         raise InvalidArgument("invalid cursor: pass the cursor returned with the previous page")
@@ -275,7 +304,7 @@ def list_failures(scope: Scope, where: JobFilter, *, limit: int, cursor: str | N
     for status in dropwhile(lambda status: status != first, statuses):
         if len(jobs) == limit:
             return Page(tuple(jobs), f"{status}/", now, searched)
-        listing = where.open_listing(scope, status, keep=where.matches_error)
+        listing = where.open_listing(scope, status, keep=where.matches)
         page = yield from listing.read_page(limit - len(jobs), position)
         jobs += page.entries
         searched += page.searched
@@ -291,6 +320,7 @@ def select_jobs(
     where: JobFilter,
     *,
     priority: int | None = None,
+    with_cancelled: bool = False,
     limit: float = math.inf,
     seconds: float = math.inf,
     report: Report = lambda *_: None,
@@ -298,18 +328,21 @@ def select_jobs(
     """Find the matching jobs to ``retry``, ``run-now``, ``prioritize`` or ``cancel``, without changing them.
 
     Delayed jobs are run now only if the filter names their status, so that no scheduled job starts by accident.
-    Jobs that have ``priority`` already are left out.
+    Jobs that have ``priority`` already are left out. ``with_cancelled`` also takes the jobs that `may_select` refuses
+    because they were cancelled.
     """
     eligible = ACTION_STATUSES[action]
-    if where.status not in (None, *eligible):
-        raise InvalidArgument(f"for {action}, status must be one of {', '.join(eligible)}")
-    statuses: list[JobStatus | None] = [where.status]
-    if not where.status and (action in ("retry", "run-now") or where.cause):
-        statuses = [status for status in FAILURE_STATUSES if status in eligible]
+    named: Sequence[str] = FAILURE_STATUSES if action in ("retry", "run-now") or where.cause else ()
+    if where.status is not None:
+        named = where.status.split(",")
+        if set(named).isdisjoint(eligible):
+            raise InvalidArgument(f"for {action}, status must be one of {', '.join(eligible)}")
+    statuses: Sequence[JobStatus | None] = [status for status in eligible if status in named] if named else [None]
     # When filtering by status, owner, holder, cause or error, which can change, record each job's latest event. The
     # action then rejects jobs that have changed since. The other filters test values that never change, except the
     # group: cancelling a group must also reach the jobs that start meanwhile.
     guarded = any((*statuses, where.owner, where.holder, where.error))
+    is_wanted = where.matches if with_cancelled else where.may_select
     selection = Selection()
     deadline = clock.now() + seconds
     started_at = None
@@ -323,10 +356,12 @@ def select_jobs(
             page = yield from listing.read_page(MAX_PAGE_SIZE, cursor)
             cursor = page.cursor
             started_at = started_at or datetime.fromisoformat(page.now)
-            jobs = [job for job in page.entries if job.status in eligible and where.may_select(job)]
+            jobs = [job for job in page.entries if job.status in eligible and is_wanted(job)]
             jobs = [job for job in jobs if job.priority != priority]
             jobs = [job for job in jobs if job.job_id not in selection.events and job.created_at <= started_at]
             selection.events |= {job.job_id: job.last_event if guarded else 0 for job in jobs}
+            if with_cancelled:
+                selection.cancelled += sum(not where.may_select(job) for job in jobs)
             selection.projects |= {job.project for job in jobs}
             selection.sample = [*selection.sample, *jobs][:_SAMPLE_SIZE]
             report("jobs found", len(selection.events), 0)

@@ -26,6 +26,8 @@ JOB_FILTERS = (
     "search",
     "cause",
     "error",
+    "state",
+    "no_holder",
 )
 _NAME_FILTERS = ("kind", "project", "group", "owner", "holder")
 
@@ -70,11 +72,13 @@ async def complete_id(page: Page, name: str, prefix: str) -> str | None:
 
 def to_arguments(filters: Mapping[str, str]) -> dict[str, Any]:
     """Convert job filters from the names in a URL to those of the queries."""
-    arguments = dict(filters)
+    arguments: dict[str, Any] = dict(filters)
     for name in arguments.keys() & {"lane", "batch"}:
         arguments[f"{name}_id"] = arguments.pop(name)
     if arguments.pop("untagged", None):
         arguments["project"] = ""
+    if "no_holder" in arguments:
+        arguments["no_holder"] = True
     return arguments
 
 

@@ -1,15 +1,15 @@
 """The Jinja filters, which format durations, counts, times and links."""
 
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from urllib.parse import quote
 
 from shampoo_queue.contract.events import label_event
-from shampoo_queue.contract.results import format_time
+from shampoo_queue.contract.results import JobInfo, format_time
 from shampoo_queue.operations.batches import format_rate
 from shampoo_queue.operations.plans import awaits_review, find_omission, is_abandoned, parse_branch
-from shampoo_queue.operations.queries.triage import describe_action
+from shampoo_queue.operations.queries.triage import contains, describe_action
 from shampoo_queue.server.ui.untrusted import (
     format_diff,
     format_inline_code,
@@ -97,6 +97,15 @@ def get_event_tone(event: str, new_state: str = "") -> str:
     return "none"
 
 
+def convert_group_filters(filters: Mapping[str, str], job: JobInfo) -> dict[str, str]:
+    """Return the filters of a list or bulk action that select the jobs of a failure group, given one of them.
+
+    Those do not search labels, and bulk actions take no status `cancelled`. The group's cause implies both.
+    """
+    implied = {"error": contains(job.label, filters.get("error")), "status": filters.get("status") == "cancelled"}
+    return {name: value for name, value in filters.items() if not implied.get(name)}
+
+
 def build_job_url(job_id: str) -> str:
     """Return the path of a job's page."""
     return f"/ui/jobs/{quote(job_id, safe='')}"
@@ -131,6 +140,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "masked": mask_credentials,
     "project_filter": lambda project: {"project": project} if project else {"untagged": "1"},
     "only": lambda filters, *names: {name: filters[name] for name in names if name in filters},
+    "for_jobs": convert_group_filters,
     "indent_json": indent_json,
     "output": format_output,
     "diff": format_diff,

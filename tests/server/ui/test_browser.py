@@ -149,6 +149,20 @@ def test_pages_are_accessible_and_responsive(queue: Queue, drive: Drive) -> None
 
 
 @pytest.mark.integration
+def test_long_kind_cuts_off_no_table(queue: Queue, drive: Drive) -> None:
+    kind, project = "notifications.tasks.send_weekly_digest_to_inactive_customers", "customer-success"
+    boss = queue.principal("ada", "*", project, conductor=True)
+    boss.create_many([{"kind": kind, "project": project, "group": "tenant-4711", "priority": 5}] * 3)
+    boss.fail(boss.job_claim(), error=build_error(503, 1))
+    boss.job_claim()
+    boss.add_schedule(kind, "*/15 8-18 * * 1-5", project=project, timezone="America/Los_Angeles")
+    queue.shampoo.ops.limit_kind(kind, 1_000)
+    paths = [f"/ui/{name}" for name in ("", "kinds", "schedules", "failures", "jobs", "workers")]
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
+    assert drive("fit", token=token, paths=paths) == []
+
+
+@pytest.mark.integration
 def test_long_name_of_a_step_leaves_room_for_its_result(queue: Queue, drive: Drive) -> None:
     ada = queue.principal("ada", "p", conductor=True)
     job_id = ada.enqueue(kind="k", project="p").job_id

@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 import pytest
 
 from shampoo_queue import AttemptError, Client
-from shampoo_queue.operations.queries import triage
+from shampoo_queue.operations.queries import paging, triage
 from shampoo_queue.server.ui.pages import bulk, job_list
 from tests.engine.batches.helpers import fill, follow, statuses
 from tests.server.ui.helpers import Browser, SignIn, check_page, find_link, list_job_ids, read_flash
@@ -52,11 +52,71 @@ def test_each_message_of_a_cause_is_shown_and_retried_alone(queue: Queue, ada: B
     assert statuses(boss, *job_ids) == ["queued"] * 5 + ["failed"] * 2
 
 
-def test_message_selects_no_job_whose_error_only_contains_it(queue: Queue, boss: Client) -> None:
-    short, _long = fail(boss, "no order 1", "no order 12")
-    (group,) = queue.shampoo.ops.failures().groups
-    where = triage.JobFilter(cause=next(each.cause for each in group.messages if each.text == "no order 1"))
-    assert list(queue.shampoo.execute(triage.select_jobs(boss.caller, "retry", where)).events) == [short]
+def fail_gateways(boss: Client) -> tuple[list[str], list[str]]:
+    paypal = fail(boss, *(f"gateway 'paypal' unavailable for order {number}" for number in range(18)))
+    return paypal, fail(boss, *(f"gateway 'stripe' unavailable for order {number}" for number in range(18, 40)))
+
+
+def test_errors_that_differ_only_in_numbers_are_one_message(queue: Queue, ada: Browser, boss: Client) -> None:
+    paypal, stripe = fail_gateways(boss)
+    cause = find_link(ada, "/ui/failures", "stripe")
+    text = check_page(ada.get(cause)).text
+    assert "2 different messages" in text and "gateway 'paypal' unavailable for order 17" in text
+    ada.send(ada.find_form(find_link(ada, cause, "Retry…"), "Retry 22 jobs"))
+    assert statuses(boss, *paypal, *stripe) == ["failed"] * 18 + ["queued"] * 22
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "count"),
+    [
+        ("no order 'ORD-1' at 12:01", "no order 'ORD-22' at 13:02", 1),
+        ("cannot mail 'ann@a.example'", "cannot mail 'bob@a.example'", 1),
+        ("no key 'deadbeef'", "no key '3f2a9c01'", 1),
+        ("no column 'email' in row 1", "no column 'phone' in row 1", 2),
+    ],
+)
+def test_messages_ignore_ids_even_in_quotes(queue: Queue, boss: Client, first: str, second: str, count: int) -> None:
+    fail(boss, first, second)
+    assert [group.message_count for group in queue.shampoo.ops.failures().groups] == [count]
+
+
+def test_message_selects_no_job_of_another_cause(queue: Queue, boss: Client) -> None:
+    _, job_id = fail(boss, "HTTP 404 for order 1", "HTTP 503 for order 2")
+    group = next(each for each in queue.shampoo.ops.failures().groups if each.jobs[0].job_id == job_id)
+    where = triage.JobFilter(cause=group.messages[0].cause)
+    assert list(queue.shampoo.execute(triage.select_jobs(boss.caller, "retry", where)).events) == [job_id]
+
+
+def test_row_of_a_search_retries_only_the_jobs_that_it_counts(ada: Browser, boss: Client) -> None:
+    paypal, stripe = fail_gateways(boss)
+    cause = find_link(ada, "/ui/jobs?search=paypal", "paypal")
+    ada.send(ada.find_form(find_link(ada, cause, "Retry all…"), "Retry 18 jobs"))
+    assert statuses(boss, *paypal, *stripe) == ["queued"] * 18 + ["failed"] * 22
+
+
+def test_search_groups_an_error_that_is_older_than_the_limit(queue: Queue, boss: Client) -> None:
+    fail(boss, "disk full", *["boom"] * 5)
+    failures = queue.shampoo.execute(triage.group_failures(boss.caller, error="disk", limit=3))
+    assert ([group.count for group in failures.groups], failures.partial) == ([1], False)
+
+
+def test_search_goes_on_with_the_errors_that_it_has_not_read(
+    ada: Browser, boss: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    oldest, *_ = fail(boss, "disk full", *["boom"] * 220)
+    monkeypatch.setattr(triage, "_GROUP_SECONDS", 0)
+    monkeypatch.setattr(paging, "PAGE_SECONDS", 0)
+    path = "/ui/jobs?search=disk"
+    while not list_job_ids(ada, path):
+        path = find_link(ada, path, "Search further")
+    assert list_job_ids(ada, path) == {oldest}
+
+
+def test_list_shows_a_jobs_group_and_priority(queue: Queue, ada: Browser, boss: Client) -> None:
+    boss.enqueue(kind="k", project="p", group="acme", priority=-7)
+    boss.enqueue(kind="k", project="p")
+    assert re.findall(r"group \w+|priority \S+", check_page(ada.get("/ui/jobs")).text) == ["group acme", "priority -7"]
+    assert "group acme  priority -7" in plain(on_terminal(Cli(queue), "job", "list", env={"COLUMNS": "120"}))
 
 
 @pytest.mark.parametrize("size", [2, 3, 50])

@@ -51,7 +51,7 @@ def test_page_of_a_kind_has_its_cause_and_when_that_began(ada: Browser) -> None:
 
 
 def test_list_of_kinds_has_completed_jobs_failure_rate_and_run_time(ada: Browser) -> None:
-    assert "render 0 0 0 0 3 0 1 75% 2.0 s" in read(ada, "/ui/kinds")
+    assert "render 1 completed in the last hour 0 0 0 0 0 0 3 0 1 75% 2.0 s" in read(ada, "/ui/kinds")
 
 
 def test_kind_outside_the_grants_looks_like_one_that_does_not_exist(ada: Browser, sign_in: SignIn) -> None:

@@ -53,7 +53,9 @@ def test_retrying_jobs_of_a_cause_are_run_now(queue: Queue, boss: Client, sign_i
         boss.release(claim, delay_seconds=600, error=AttemptError("Rejected", MARKUP, "the traceback", 500))
     failures = follow(ada, check_page(ada.get("/ui")), "status=retrying")
     assert "2 retrying" not in failures.text  # the tile leaves out the failed job, so the group is not mixed
-    cause = follow(ada, failures, "cause=")
+    retrying = follow(ada, failures, "cause=")
+    assert "2 jobs with this cause" in retrying.text
+    cause = follow(ada, retrying, "/ui/failures?kind=k&cause=")
     assert all(part in cause.text for part in ("2 retrying", "1 failed", "the traceback"))
     assert "Retry 1 job?" in follow(ada, cause, "/ui/bulk/retry").text
     confirmation = follow(ada, cause, "/ui/bulk/run-now")

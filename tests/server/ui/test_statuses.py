@@ -155,7 +155,7 @@ def test_cause_leads_to_the_jobs_that_it_does_not_show(queue: Queue, boss: Clien
     job_ids = queue.create(boss, 21, project="p")
     queue.shampoo.ops.cancel_many(job_ids, "oops")
     (cause,) = list_links(viewer, "/ui/failures", "/ui/failures?")
-    (link,) = list_links(viewer, cause, "/ui/jobs?")
+    (link,) = set(list_links(viewer, cause, "/ui/jobs?"))
     assert set(list_links(viewer, link, "/ui/jobs/")) == {f"/ui/jobs/{job_id}" for job_id in job_ids}
 
 

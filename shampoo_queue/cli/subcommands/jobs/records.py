@@ -210,7 +210,7 @@ def _describe_jobs(jobs: Sequence[Mapping[str, Any]], now: str) -> RenderableTyp
 
 
 def _describe_snippet(entry: Mapping[str, Any], now: str) -> str:
-    parts = []
+    parts = [f"{name} {entry[name]}" for name in ("group", "priority") if entry[name]]
     if entry["waiting_for"]:
         waited = datetime.fromisoformat(now) - datetime.fromisoformat(entry["waiting_since"])
         parts.append(f"has waited {format_duration(max(0, waited.total_seconds()))} for {entry['waiting_for']}")

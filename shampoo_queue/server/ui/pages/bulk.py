@@ -44,7 +44,13 @@ async def confirm_bulk(page: Page, action: str) -> Response:
     # A new priority, unlike the other actions, leaves a job matching. So a second search must skip those that have it.
     priority = read_priority(page.request.query_params) if action == "prioritize" and page.get("priority") else None
     selection = await page.user.run(
-        triage.select_jobs, action, where, priority=priority, limit=_BULK_JOBS, seconds=_BULK_SEARCH_SECONDS
+        triage.select_jobs,
+        action,
+        where,
+        priority=priority,
+        with_cancelled=bool(page.get("with_cancelled")),
+        limit=_BULK_JOBS,
+        seconds=_BULK_SEARCH_SECONDS,
     )
     snippets = await page.user.run(read_snippets, selection.sample)
     return page.render(
@@ -53,6 +59,7 @@ async def confirm_bulk(page: Page, action: str) -> Response:
         now=format_now(),
         action=action,
         filters=filters,
+        options=page.read_filters("with_cancelled"),
         reason=page.get("reason") or "",
         priority=page.get("priority") or "",
         selection=selection,
@@ -101,7 +108,7 @@ def _find_origin(page: Page) -> str:
     """Return the address of the page that shows the jobs of a bulk action's filters."""
     filters = page.read_filters(*JOB_FILTERS)
     if "cause" in filters:  # the cause itself may be gone afterwards
-        return f"/ui/failures?{urlencode(page.read_filters('project', 'batch'))}".rstrip("?")
+        return f"/ui/failures?{urlencode(page.read_filters('project', 'untagged', 'batch'))}".rstrip("?")
     return f"/ui/jobs?{urlencode(filters)}"
 
 

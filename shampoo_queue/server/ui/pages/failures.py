@@ -15,7 +15,7 @@ from shampoo_queue.server.ui.rendering import Page
 
 async def show_failures(page: Page) -> Response:
     """Show failures by cause or, with ``cause``, one group and its latest error."""
-    filters = await read_typed_filters(page, "status", "kind", "project", "batch")
+    filters = await read_typed_filters(page, "status", "kind", "project", "untagged", "batch", "error")
     failures = await page.shared.run(triage.group_failures, **to_arguments(filters))
     values: dict[str, Any] = page.read_filters("cause") | {"failures": failures, "filters": filters}
     values["statuses"] = triage.FAILURE_FILTERS

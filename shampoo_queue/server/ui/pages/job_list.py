@@ -27,6 +27,7 @@ from shampoo_queue.server.ui.pages.batches import is_batch
 from shampoo_queue.server.ui.rendering import Page, redirect
 
 _FAILED_JOBS = 10
+_LINKED_FILTERS = ("cause", "error", "state", "no_holder")  # only links set these, and the form has no field for them
 _ORDERS = {
     **dict.fromkeys(("delayed", "retrying"), "next due"),
     **dict.fromkeys(("claimed", "expired"), "latest lease"),
@@ -48,6 +49,13 @@ async def show_jobs(page: Page) -> Response:
     if await choices.can_operate(page.user):
         bulk_actions = triage.ACTION_STATUSES
     found = await _search_kinds_and_errors(page, filters)
+    error_filters = {name: value for name, value in filters.items() if name not in ("search", "status")}
+    error_filters["error"] = filters.get("search", "")
+    pages = describe_paging(page, filters, listing.cursor)
+    # Only the first page searches errors. If it did not read them all, the search goes on there after the payloads.
+    has_more_errors = "search" in filters and bool(found["failures"].partial or page.get("more_errors"))
+    if has_more_errors:
+        pages["next"] = pages["next"] | {"more_errors": 1} if listing.cursor else error_filters
     return page.render(
         "jobs.html",
         live=not (page.get("cursor") or filters.keys() & {"search", "cause", "error"}),  # these read many jobs
@@ -59,12 +67,17 @@ async def show_jobs(page: Page) -> Response:
         statuses=triage.FAILURE_FILTERS if filters.keys() & {"cause", "error"} else records.STATUS_FILTERS,
         order=_describe_order(filters),
         **found,
+        error_filters=error_filters,
+        has_more_errors=has_more_errors,
+        linked_filters=page.read_filters(*_LINKED_FILTERS),
         bulk_actions=bulk_actions,
-        **describe_paging(page, filters, listing.cursor),
+        **pages,
     )
 
 
 def _describe_order(filters: Mapping[str, str]) -> str:
+    if "," in filters.get("status", ""):
+        return filters["status"].replace(",", " or ") + ", by status"
     if "cause" in filters or "error" in filters:
         return "retrying first"
     if "lane" in filters or "batch" in filters:
@@ -75,9 +88,9 @@ def _describe_order(filters: Mapping[str, str]) -> str:
 async def _list_jobs(page: Page, filters: Mapping[str, str]) -> paging.Page[JobInfo]:
     arguments = to_arguments(filters)
     cursor = page.get("cursor")
-    if "cause" in filters or "error" in filters:
-        return await page.user.run(triage.list_failures, triage.JobFilter(**arguments), limit=PAGE_SIZE, cursor=cursor)
     run = page.shared.run if "status" in filters else page.user.run  # most statuses have an index for each queue
+    if filters.keys() & _LINKED_FILTERS or "," in filters.get("status", ""):
+        return await run(triage.list_matching, triage.JobFilter(**arguments), limit=PAGE_SIZE, cursor=cursor)
     return await run(records.list_jobs, brief=True, limit=PAGE_SIZE, cursor=cursor, **arguments)
 
 
@@ -95,15 +108,9 @@ async def _search_kinds_and_errors(page: Page, filters: Mapping[str, str]) -> di
     failures = await page.shared.run(triage.group_failures, error=text, **to_arguments(scope))
     kinds = sorted(row["kind"] for row in counts.kinds if text in row["kind"].lower())
     where = triage.JobFilter(error=text)
-    jobs = [job for group in failures.groups for job in group.jobs if where.matches_error(job)]
+    jobs = [job for group in failures.groups for job in group.jobs if where.matches(job)]
     jobs.sort(key=lambda job: -job.last_event)
-    error_filters = {name: value for name, value in filters.items() if name not in ("search", "status")}
-    return {
-        "matching_kinds": kinds[:PAGE_SIZE],
-        "failures": failures,
-        "failed_jobs": jobs[:_FAILED_JOBS],
-        "error_filters": error_filters | {"error": filters["search"]},
-    }
+    return {"matching_kinds": kinds[:PAGE_SIZE], "failures": failures, "failed_jobs": jobs[:_FAILED_JOBS]}
 
 
 async def _locate(page: Page, text: str) -> str:

@@ -6,6 +6,7 @@ from typing import Any
 from starlette.responses import Response
 
 from shampoo_queue.contract.errors import NotFound
+from shampoo_queue.contract.results import QueueStatusResult
 from shampoo_queue.operations.queries import triage
 from shampoo_queue.operations.reports import rates, unserved
 from shampoo_queue.operations.reports.counts import count_jobs
@@ -33,7 +34,8 @@ async def show_kinds(page: Page) -> Response:
     values["can_pause"] = role.all_projects and await choices.can_operate(page.user)
     chosen = page.get("kind")
     if chosen:
-        return await _show_kind(page, chosen, kinds.get(chosen, {}), values)
+        rows = [row for row in await list_unserved(page, counts) if row["kind"] == chosen]
+        return await _show_kind(page, chosen, kinds.get(chosen, {}), values | {"unserved": rows})
     summaries = {kind: charts.Summary(each) for kind, each in (await page.shared.run(rates.read_kind_rates)).items()}
     for kind, summary in summaries.items():
         # List a kind with recent activity, even if retention has deleted all its jobs.
@@ -49,11 +51,20 @@ async def _show_kind(page: Page, kind: str, row: Mapping[str, Any], values: Mapp
         "kind.html",
         kind=kind,
         row=row,
-        unserved=[each for each in await page.shared.run(unserved.list_unserved) if each["kind"] == kind],
         activity=charts.Activity(buckets, window),
         failures=await page.shared.run(triage.group_failures, kind=kind),
         **values,
     )
+
+
+async def list_unserved(page: Page, counts: QueueStatusResult) -> list[unserved.UnservedKind]:
+    """Return rows whose jobs a link can select: a whole kind or, if some of its due jobs are served, each project."""
+    queues = await page.shared.run(unserved.list_unserved_queues)
+    due = {row["kind"]: row["queued"] + row["expired"] for row in counts.kinds}
+    rows = [row for row in unserved.merge_projects(queues) if row["jobs"] >= due.get(row["kind"], 0)]
+    whole = {row["kind"] for row in rows}
+    rows += [queue for queue in queues if queue["kind"] not in whole]
+    return sorted(rows, key=lambda row: -row["jobs"])
 
 
 async def update_kind(page: Page, form: Form) -> Outcome:

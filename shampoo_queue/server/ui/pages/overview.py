@@ -11,10 +11,11 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.workers import read_statuses
 from shampoo_queue.operations.queries import probes, records, triage
 from shampoo_queue.operations.queries.search import read_snippets
-from shampoo_queue.operations.reports import rates, stats, unserved
+from shampoo_queue.operations.reports import rates, stats
 from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.server.ui import charts
 from shampoo_queue.server.ui.addresses import read_window
+from shampoo_queue.server.ui.pages.kinds import list_unserved
 from shampoo_queue.server.ui.rendering import Page
 from shampoo_queue.storage.protocol import Operation
 
@@ -39,7 +40,7 @@ async def show_overview(page: Page) -> Response:
         now=counts.now,
         counts=counts,
         rejection=await page.user.queue.execute(probes.find_rejection()),
-        unserved=await page.shared.run(unserved.list_unserved),
+        unserved=await list_unserved(page, counts),
         paused=await _list_paused(page, counts, sees_all=role.all_projects),
         backlog=backlog[:_OVERVIEW_ROWS],
         claims=claims,
