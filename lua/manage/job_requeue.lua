@@ -2,8 +2,8 @@
 -- the same rights as job_cancel.
 -- Flags:     allow-oom
 -- Arguments: job ID; the job's expected fence ('0' if it was never claimed, '' for any); optionally the expected number
---            of the job's last event ('0' for any); 'from_start' to drop its values; 'filtered' if the caller has
---            named neither the job nor its batch; 'ignore_parents' to run it although some of its parents have failed
+--            of the job's last event ('0' for any); 'from_start' to drop its values and batches; 'filtered' if the
+--            caller has named neither the job nor its batch; 'ignore_parents' to run it although parents have failed
 -- Reply:     effect (such as 'written'); the report of revival.lua
 -- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_RETRYABLE, JOB_CHANGED, PARENT_FAILED, UNIQUE_KEY_IN_USE,
 --            QUOTA_EXCEEDED, BATCH_CANCELLED
@@ -12,6 +12,7 @@
 local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local Cascade = require('engine.lifecycle.cascade')
 local Dependencies = require('engine.store.dependencies')
+local Events = require('lib.events')
 local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
@@ -20,6 +21,7 @@ local Revival = require('engine.lifecycle.revival')
 local Script = require('entry.script')
 local Transitions = require('engine.lifecycle.transitions')
 local Values = require('engine.store.values')
+local Waits = require('engine.lifecycle.waits')
 
 local MAX_NAMED = 10
 
@@ -30,17 +32,36 @@ local function describe_ignored(parent_ids)
   return parent_ids[1] and 'ignoring its failed parents: ' .. named .. others
 end
 
+-- Makes a queued job start from nothing. The step of revival.lua that follows cancels its batches.
+local function start_anew(ctx, job)
+  Values.drop(ctx, job)
+  redis.call('HSET', job.key, 'extended', '1', 'start', Events.newest(ctx))
+end
+
+local function report_retry(ctx)
+  local report = Revival.step(ctx)
+  Idempotency.store(ctx, report)
+  Cascade.step(ctx)
+  return { 'written', report }
+end
+
+-- Handles the retry of a job that a parent's retry has brought back already.
+local function confirm_revival(ctx, job, from_start)
+  Transitions.remove_deadline(ctx, job)
+  if from_start == 'from_start' and job.state == 'queued' then
+    start_anew(ctx, job)
+    Waits.wake(ctx, job)
+    Dependencies.parent_retried(ctx, job.id)
+  end
+  return report_retry(ctx)
+end
+
 local function requeue(ctx, job, fence, event, from_start, selection, ignore_parents)
   local is_retryable = job.state == 'failed' or Records.is_exhausted(ctx, job)
   -- A parent's retry has brought the job back already. Its own retry succeeds once, even if it has run since, so that a
   -- script can retry a parent and then the dependents that it saw fail.
   if not is_retryable and redis.call('HDEL', job.key, 'revived') == 1 then
-    Transitions.remove_deadline(ctx, job)
-    if from_start == 'from_start' and job.state == 'queued' then
-      Values.drop(ctx, job)
-    end
-    Idempotency.store(ctx, '')
-    return { 'written', '' }
+    return confirm_revival(ctx, job, from_start)
   end
   if fence ~= '' and fence ~= (job.fence or '0') then
     return nil, 'LEASE_EXPIRED'
@@ -68,15 +89,12 @@ local function requeue(ctx, job, fence, event, from_start, selection, ignore_par
   end
   Transitions.requeue(ctx, job, describe_ignored(ignored))
   if from_start == 'from_start' then
-    Values.drop(ctx, job)
+    start_anew(ctx, job)
   end
   if cancelled_batch then
     BatchCancellation.spare(ctx, cancelled_batch, job)
   end
-  local report = Revival.step(ctx)
-  Idempotency.store(ctx, report)
-  Cascade.step(ctx)
-  return { 'written', report }
+  return report_retry(ctx)
 end
 
 return Script.scoped(Index.buffered(Guards.job_action(requeue)))

@@ -15,24 +15,8 @@ local Inbox = require('engine.store.inbox')
 local Index = require('engine.lifecycle.index')
 local Records = require('engine.store.records')
 local Script = require('entry.script')
-local Stopping = require('engine.store.stopping')
-local Transitions = require('engine.lifecycle.transitions')
 local Values = require('engine.store.values')
-local Views = require('engine.views.views')
-
--- Other delays stay: the creator's before the first claim, a retry's backoff, and the wait for a cancelled run to stop.
-local function is_deferred(ctx, job)
-  local is_delayed = job.fence and job.due_at and Views.job(ctx, job.id).status == 'delayed'
-  return is_delayed and not Stopping.ends_at(ctx, job.id)
-end
-
-local function wake(ctx, job)
-  if job.state == 'claimed' then
-    redis.call('HSET', job.key, 'messaged', job.fence)
-  elseif is_deferred(ctx, job) then
-    Transitions.expedite(ctx, job)
-  end
-end
+local Waits = require('engine.lifecycle.waits')
 
 local function report(ctx, job, outcome)
   local awaited = Inbox.awaited(ctx, job)
@@ -73,7 +57,7 @@ local function send(ctx, job, name, text, event)
   if problem then
     return nil, problem
   end
-  wake(ctx, job)
+  Waits.wake(ctx, job)
   return report(ctx, job, 'sent')
 end
 

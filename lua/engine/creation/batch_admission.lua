@@ -2,11 +2,8 @@
 local Auth = require('lib.auth')
 local Batches = require('engine.store.batches')
 local Codec = require('lib.codec')
-local Dependencies = require('engine.store.dependencies')
 
 local call = redis.call
--- How many dependents one call follows in search of jobs that would wait for their own batch.
-local MAX_LINKS = 1000
 -- How many of a project's queues, and of their leases, one call reads in search of a batch's running jobs.
 local MAX_QUEUES = 250
 local MAX_LEASES = 1000
@@ -86,29 +83,6 @@ function BatchAdmission.find(ctx, batch_id, filler)
     return nil, 'BATCH_CLOSED'
   end
   return batch
-end
-
--- Whether a job of the batch could never run with these parents, because one of them is the batch, or waits for it
--- through other jobs and batches. `parent_ids` are separated by spaces.
-function BatchAdmission.would_deadlock(ctx, batch, parent_ids)
-  local waiting = { batch.id }
-  local seen = {}
-  for _, id in ipairs(waiting) do
-    if parent_ids:find(id, 1, true) then
-      return true
-    end
-    local budget = MAX_LINKS - (ctx.links_followed or 0)
-    if budget > 0 and not seen[id] then
-      seen[id] = true
-      local dependents = call('ZRANGE', Dependencies.key(ctx, id), 0, budget - 1)
-      ctx.links_followed = (ctx.links_followed or 0) + #dependents
-      for _, job_id in ipairs(dependents) do
-        waiting[#waiting + 1] = job_id
-        waiting[#waiting + 1] = call('HGET', ctx.prefix .. 'job:' .. job_id, 'batch_id') or nil
-      end
-    end
-  end
-  return false
 end
 
 return BatchAdmission

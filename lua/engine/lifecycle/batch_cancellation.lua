@@ -4,21 +4,55 @@
 --
 -- The failed jobs of a cancelled batch stay failed, unless a retry names one of them or the batch. Such a retry spares
 -- its job from the current cancellation, and no other job.
+--
+-- A batch is in one of four states:
+--
+--   State       Fields                       Predicate      Meaning
+--   active      none of those below                         its jobs run
+--   clearing    cancelled, cancel_cursor     is_clearing    some of its pending jobs are yet to be cancelled
+--   cleared     cancelled                    is_cleared     only the jobs that a retry has spared run (`has_spared`)
+--   refilling   refill_cursor                is_refilling   its filler's retry is bringing the cancelled jobs back
+--
+-- A cancellation has one of two causes, and `cancellations` counts both:
+--
+--   a caller    cancelled alone                             only a retry of the batch or of its jobs undoes it
+--   the filler  cancelled, cancelled_for     is_for_filler  that job was cancelled, or failed before it closed the
+--                                                           batch. Its retry undoes it
+--
+-- A batch that was cancelled while open is `incomplete`, in any state, until its filler reopens or closes it.
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Batches = require('engine.store.batches')
 local int = require('lib.codec').int
 
 local call = redis.call
-local REASON = 'its batch was cancelled' -- `BATCH_CANCEL_REASON` in operations/queries/triage.py
+-- These words are stored data. `has_cancelled`, and `BATCH_CANCEL_REASON` in operations/queries/triage.py, recognize a
+-- job by them, so a change needs an upgrade.
+local REASON = 'its batch was cancelled'
 local BLAME = REASON .. ', because job '
 local BatchCancellation = {}
+
+function BatchCancellation.is_clearing(batch)
+  return batch.cancel_cursor
+end
+
+function BatchCancellation.is_cleared(batch)
+  return batch.cancelled and not batch.cancel_cursor
+end
+
+function BatchCancellation.is_refilling(batch)
+  return batch.refill_cursor
+end
+
+function BatchCancellation.is_for_filler(batch)
+  return batch.cancelled_for
+end
 
 -- Closes and cancels a batch, unless it has completed. Returns whether that has changed anything.
 --
 -- `job_id` is the job whose failure is the cause, or nil if a caller asks for it. A caller's cancellation replaces
 -- that of a job, but not the other way round.
 function BatchCancellation.accept(ctx, batch, job_id)
-  local is_repeated = batch.cancelled and (job_id or not (batch.has_spared or batch.cancelled_for))
+  local is_repeated = batch.cancelled and (job_id or not (batch.has_spared or BatchCancellation.is_for_filler(batch)))
   if is_repeated or batch.status == 'completed' then
     return false
   end
@@ -44,21 +78,24 @@ function BatchCancellation.lift(ctx, batch)
   BatchCounts.settle(ctx, batch)
 end
 
--- Opens a batch again that was cancelled while open, for its filler's next run. A caller's cancellation stays.
--- Returns whether it has opened the batch. batch_refill.lua then brings its jobs back.
+-- Undoes, for the filler's next run, a cancellation that the filler has caused. A caller's cancellation stays. A batch
+-- that was cancelled while open is open again. batch_refill.lua then brings its jobs back.
 function BatchCancellation.reopen(ctx, batch)
-  if batch.incomplete and (batch.cancelled_for or not batch.cancelled) then
-    Batches.set(batch, { closed_at = false, incomplete = false, refill_cursor = 0 })
-    Batches.request_upkeep(ctx, batch, 0)
-    BatchCancellation.lift(ctx, batch)
-    return true
+  if not (BatchCancellation.is_for_filler(batch) or batch.incomplete and not batch.cancelled) then
+    return
   end
-  return false
+  if batch.incomplete then
+    Batches.set(batch, { closed_at = false, incomplete = false })
+  end
+  Batches.set(batch, { refill_cursor = 0 })
+  Batches.request_upkeep(ctx, batch, 0)
+  BatchCancellation.lift(ctx, batch)
 end
 
 -- Lifts a cancellation whose jobs have all been retried one by one.
 function BatchCancellation.lift_if_undone(ctx, batch)
-  if batch.has_spared and not (batch.cancel_cursor or batch.incomplete) and Batches.count_failed(ctx, batch) == 0 then
+  local may_be_undone = batch.has_spared and BatchCancellation.is_cleared(batch) and not batch.incomplete
+  if may_be_undone and Batches.count_failed(ctx, batch) == 0 then
     BatchCancellation.lift(ctx, batch)
   end
 end
@@ -96,7 +133,7 @@ end
 -- Returns the batch if a pending job of it is still to be cancelled, and so must not start.
 function BatchCancellation.find_clearing(ctx, batch_id, job_key)
   local batch = Batches.get(ctx, batch_id)
-  return batch and batch.cancel_cursor and not BatchCancellation.is_spared(batch, job_key) and batch
+  return batch and BatchCancellation.is_clearing(batch) and not BatchCancellation.is_spared(batch, job_key) and batch
 end
 
 return BatchCancellation

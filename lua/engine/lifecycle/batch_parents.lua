@@ -3,6 +3,9 @@
 --
 -- The batch is an entry of `dependents:<job>`, like a job that waits (see dependencies.lua). So cascade.lua and
 -- revival.lua tell any number of batches, in bounded steps, when that job ends or is retried.
+--
+-- Cancelling the filler cancels its unfinished batches. So does its failure, for those that it has not closed. Its
+-- retry brings them back, and a retry from the start cancels them for good.
 local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Batches = require('engine.store.batches')
@@ -29,13 +32,49 @@ function BatchParents.await(ctx, batch, job_id)
   BatchCounts.settle(ctx, batch)
 end
 
+-- Whether the batch was opened before its filler's latest retry from the start, whose number is `start`.
+local function is_abandoned(batch, start)
+  return batch.first_event < (tonumber(start) or 0)
+end
+
+-- Whether the job has opened the batch since it last started anew.
+function BatchParents.is_filled_by(batch, job)
+  return batch.filler == job.id and not is_abandoned(batch, job.start)
+end
+
+local function remove_filler(ctx, batch)
+  if batch.waiter_fence then
+    call('ZREM', Dependencies.key(ctx, batch.id), batch.filler)
+  end
+  Batches.set(batch, { filler = false, waiter_fence = false, waiter_failed = false })
+  call('UNLINK', Batches.fill_key(ctx, batch))
+end
+
+-- Cancels a batch for good if its filler has started anew. Returns whether the job is still the batch's filler.
+local function check_filler(ctx, batch, job_id)
+  if batch.filler == job_id and is_abandoned(batch, call('HGET', ctx.prefix .. 'job:' .. job_id, 'start')) then
+    BatchCancellation.accept(ctx, batch)
+    remove_filler(ctx, batch)
+  end
+  return batch.filler == job_id
+end
+
 local function filler_ended(ctx, batch, status)
   if status ~= 'completed' and not batch.closed_at then
     BatchCancellation.accept(ctx, batch, batch.filler)
+  elseif status == 'completed' and not batch.incomplete then
+    BatchCancellation.reopen(ctx, batch) -- in case the job has completed before its retry reached this batch
   end
   if status == 'completed' or status == 'missing' then
-    Batches.set(batch, { filler = false })
-    call('UNLINK', Batches.fill_key(ctx, batch))
+    remove_filler(ctx, batch)
+  end
+end
+
+-- Passes the cancellation of a job on to a dependent that may be one of its batches.
+function BatchParents.parent_cancelled(ctx, batch_id, job_id)
+  local batch = Batches.get_parent(ctx, batch_id)
+  if batch and batch.filler == job_id and not Batches.has_ended(batch) then
+    BatchCancellation.accept(ctx, batch, job_id)
   end
 end
 
@@ -51,28 +90,36 @@ function BatchParents.parent_ended(ctx, batch_id, job_id, status)
   else
     call('ZADD', key, 'XX', Batches.AWAITED.failed, job_id)
   end
-  if batch.filler == job_id then
+  if check_filler(ctx, batch, job_id) then
     filler_ended(ctx, batch, status)
   end
   BatchCounts.settle(ctx, batch)
   return true
 end
 
--- Makes a dependent that may be a batch wait again for a job that had failed it. Returns whether it did.
+-- Passes the retry of a job on to a dependent that may be a batch. Returns whether that has moved the batch to the end
+-- of the job's dependents, because it now awaits the job's next end.
 function BatchParents.parent_retried(ctx, batch_id, job_id)
   local batch = Batches.get_parent(ctx, batch_id)
-  if not batch or Dependencies.outcome(ctx, job_id) then
+  if not batch then
     return false
   end
-  local is_reopened = batch.filler == job_id and BatchCancellation.reopen(ctx, batch)
-  if is_reopened then
+  local is_filler = check_filler(ctx, batch, job_id)
+  if Dependencies.outcome(ctx, job_id) or call('HEXISTS', ctx.prefix .. 'job:' .. job_id, 'cancelled') == 1 then
+    return false
+  end
+  if is_filler then
+    BatchCancellation.reopen(ctx, batch)
+  end
+  if tonumber(call('ZSCORE', Batches.jobs_key(ctx, batch, 'awaited'), job_id)) == Batches.AWAITED.failed then
+    BatchParents.await(ctx, batch, job_id)
+    return true
+  end
+  if is_filler and tonumber(call('ZSCORE', Dependencies.key(ctx, job_id), batch.id)) == 0 then
     link(ctx, batch, job_id)
+    return true
   end
-  if tonumber(call('ZSCORE', Batches.jobs_key(ctx, batch, 'awaited'), job_id)) ~= Batches.AWAITED.failed then
-    return is_reopened
-  end
-  BatchParents.await(ctx, batch, job_id)
-  return true
+  return false
 end
 
 return BatchParents

@@ -1,5 +1,5 @@
--- Retries the jobs that were cancelled because their batch's filler had failed, once a retry of that job has reopened
--- the batch. batch_upkeep.lua runs the steps, and the batch does not end before the last.
+-- Retries the jobs that were cancelled for their batch's filler, once a retry of that job has undone the
+-- cancellation. batch_upkeep.lua runs the steps, and the batch does not end before the last.
 local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Batches = require('engine.store.batches')
@@ -47,6 +47,10 @@ local function retry_page(ctx, batch)
     for _ in Dependencies.parents(job or {}) do
       budget = budget - 1
     end
+    -- Leave the step of revival.lua room for the job's own dependents, such as the batches that it has opened.
+    if job and job.has_dependents then
+      budget = budget - redis.call('ZCARD', Dependencies.key(ctx, job.id))
+    end
     if budget <= 0 then
       return cursor
     end
@@ -56,10 +60,10 @@ end
 
 -- Does a step, and returns whether it has made progress.
 function BatchRefill.step(ctx, batch)
-  local cursor = batch.refill_cursor
-  if not cursor then
+  if not BatchCancellation.is_refilling(batch) then
     return false
   end
+  local cursor = batch.refill_cursor
   Batches.set(batch, { refill_cursor = retry_page(ctx, batch) })
   BatchCounts.settle(ctx, batch)
   Revival.step(ctx)

@@ -248,6 +248,9 @@ function Transitions.cancel(ctx, job, reason)
   end
   Transitions.finish(ctx, job, 'failed', '', { reason = reason, cancelled = true })
   call('HSET', job.key, 'cancelled', '1')
+  if job.has_dependents then
+    Dependencies.parent_cancelled(ctx, job.id)
+  end
 end
 
 -- Fails a waiting job, and records the system as the event's actor. The client whose call happens to run this code is
@@ -336,7 +339,7 @@ end
 -- Returns a claimed job to the queue, and subtracts 1 from `attempts`, so that this run does not count. The job keeps
 -- its `start_by` deadline, unless `options.started` says that its work has begun.
 function Transitions.defer(ctx, job, options)
-  -- A message that came during this run ends the delay, as it would if it came just after the deferral.
+  -- A wait that ended during this run ends the delay, as it would just after the deferral (see waits.lua).
   if options.due_at and job.messaged == job.fence then
     options.due_at = nil
   end

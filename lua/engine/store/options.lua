@@ -18,6 +18,8 @@ local OTHER_RULES = {
   group_delay_ms = { 'number', 0, MAX_DELAY_MS },
   started = { 'number', 1, 1 },
   keep_place = { 'number', 1, 1 },
+  waiting_for = { 'bytes', 1, Limits.value_name * BYTES_PER_CHARACTER },
+  unless_waiting = { 'number', 1, 1 },
 }
 local Options = { NONE = {} }
 

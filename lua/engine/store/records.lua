@@ -61,11 +61,12 @@
 --   refunded              how many of `attempts` do not count toward the limit of 5 (see `attempt_limit`). A release
 --                         adds 1 if it reports an error under a live lease, and `max_attempts` is over 5. A deferral
 --                         does not set it, but lowers `attempts` itself. Absent means 0; a requeue deletes it
--- Written once it has values or messages (see values.lua), and never deleted
+-- Written once it has values (see values.lua) or waits (see waits.lua)
 --   value_bytes           their size, which is part of `bytes`
 --   state_event           `<a> <b>`: while `last_event` is still b, the job's last change of state was event a
---   messaged              the fence of the latest claim during which a message arrived
+--   messaged              the fence of the latest claim during which a message arrived, or its batch ended
 --   waiting_for           `<fence> <name>`: the message that this claim asked for in vain
+--   waiting_for_batch     `<fence> <batch ID>`: the batch that this claim found unfinished
 -- Written when it finishes, and deleted by a requeue
 --   result_ref            the caller's reference to the outcome. Absent if none was given
 --   reason                text that says why the job ended, from the caller or the engine. Absent if none was given
@@ -75,6 +76,7 @@
 --   has_dependents        a flag: another job has named this one in `after` or `after_any`. Never deleted
 --   reviving              present while the job's retry has dependents left to requeue (see dependencies.lua)
 --   revived               a flag: the retry of a parent requeued the job. A retry of the job itself deletes it
+--   start                 the newest event's number at its latest retry from the start. Absent before the first
 --   spared                which of its batch's `cancellations` was in force when a retry named the job
 --   watchers              the listener IDs of the clients that wait for its end, each followed by a space. Absent until
 --                         a client waits, and '' once they have been notified
@@ -106,6 +108,7 @@ local OPTIONAL_FIELDS = {
   'messaged',
   'waiting_for',
   'waiting_since',
+  'start',
   unpack(require('job_options').STORED),
 }
 local tonumber = tonumber

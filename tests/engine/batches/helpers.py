@@ -5,7 +5,11 @@ from contextlib import contextmanager
 from typing import Any
 
 from shampoo_queue import Client
+from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.states import CompletionOutcome
+from shampoo_queue.operations.batches import open_for_job
+from shampoo_queue.operations.jobs.leases import require_fence
+from shampoo_queue.operations.jobs.waits import wait_for_batch
 from tests.support.queue import Queue
 
 
@@ -51,3 +55,37 @@ def uncounted(queue: Queue, batch_id: str) -> Iterator[None]:
         yield
     finally:
         queue.command("RENAME", hidden, key)
+
+
+def start_filler(client: Client, **options: Any) -> JobClaimResult:
+    """Create and claim a job of the kind ``filler``."""
+    client.enqueue(kind="filler", project="p", **options)
+    return client.job_claim(kind="filler")
+
+
+def open_batch(client: Client, claim: JobClaimResult, name: str = "b") -> str:
+    """Open a batch as a claimed job."""
+    batch, _secret = client.execute(open_for_job(client.caller, name, "p", claim.job_id, require_fence(claim), "", 0))
+    return batch.batch_id
+
+
+def fan_out(client: Client, claim: JobClaimResult, count: int, name: str = "b", **options: Any) -> str:
+    """Open, fill and close a batch as a claimed job. Its jobs have the kind ``k`` by default."""
+    batch_id = open_batch(client, claim, name)
+    client.create_many([{"kind": "k", "batch_id": batch_id, **options}] * count)
+    client.batch_close(batch_id)
+    return batch_id
+
+
+def wait(client: Client, claim: JobClaimResult, batch_id: str) -> str:
+    return client.execute(wait_for_batch(client.caller, claim.job_id, require_fence(claim), batch_id))
+
+
+def defer(client: Client, claim: JobClaimResult, **arguments: Any) -> None:
+    client.call("job_defer", {"job_id": claim.job_id, "fence": claim.fence, **arguments})
+
+
+def suspend(client: Client, claim: JobClaimResult, batch_id: str) -> None:
+    """Wait for an unfinished batch, as a worker does."""
+    assert wait(client, claim, batch_id) == "waiting"
+    defer(client, claim, delay_seconds=limit("delay"))

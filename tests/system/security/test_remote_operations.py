@@ -148,6 +148,7 @@ def build_requests(
             "step": "",
             "occurrence": 0,
         },
+        "batches.await.v1": {"job_id": job_id, "fence": fence, "batch_id": batch_id},
         "batches.watch.v1": {"batch_id": batch_id, "timeout": 0.01},
         "batches.list.v1": {"status": "open", "name": "b", "project": project, "limit": 5, "cursor": "9"},
         "batches.load.v1": {"job": job | {"batch_id": batch_id}, "position": 0, "digest": "", "lines": [["x", "d"]]},

@@ -145,7 +145,7 @@ FAULTS = {
     "lost step": Fault(
         "runs step", 26, "engine/store/values.lua", "'HSET', key, field, entry", "'HSET', key, 'x', entry"
     ),
-    "message wakes nobody": Fault("claimable for", 26, "manage/job_send.lua", "Transitions.expedite(ctx, job)", ""),
+    "message wakes nobody": Fault("claimable for", 26, "manage/job_send.lua", "Waits.wake(ctx, job)", ""),
     "message during the run": Fault(
         "claimable for", 26, "engine/lifecycle/transitions.lua", "job.messaged == job.fence", "false"
     ),
