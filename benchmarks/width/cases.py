@@ -15,7 +15,7 @@ from shampoo_queue import AttemptError, JobOutcome
 from shampoo_queue.conductor.plan import MAX_TASKS
 from shampoo_queue.contract.results import JobClaimResult
 from shampoo_queue.operations.calls.tool_script import gather_all
-from shampoo_queue.operations.jobs.values import save_text
+from shampoo_queue.operations.jobs.values import receive_text, save_text
 from shampoo_queue.operations.jobs.workers import send_heartbeat
 from shampoo_queue.operations.plans import Status
 from shampoo_queue.operations.reports.stats import read_info
@@ -149,9 +149,30 @@ def job_with_steps(profile: Profile) -> Case:
 
 
 def job_that_waits(profile: Profile) -> Case:
-    claim = _claim(profile)
+    job_id = _wait(profile, _claim(profile), "approval")
+    return Case({"job_id": job_id, "name": "approval", "value": True}, is_done=_has_status(profile, job_id, "queued"))
+
+
+def _wait(profile: Profile, claim: JobClaimResult, name: str) -> str:
+    profile.client.execute(receive_text(profile.client.caller, claim, name, None))
     profile.client.defer(claim, delay_seconds=HOUR)
-    return Case({"job_id": claim.job_id, "name": "approval"}, is_done=_has_status(profile, claim.job_id, "queued"))
+    return claim.job_id
+
+
+def waiting_jobs(profile: Profile) -> Case:
+    """Ten jobs that wait for a message, behind many other delayed jobs of their kind."""
+    kind = _make_name()
+    job = {"kind": kind, "project": profile.project}
+    profile.create([job] * 10 + [job | {"delay_seconds": HOUR // 2}] * (profile.size // 10))
+    job_ids = [_wait(profile, claim, kind) for claim in profile.client.claim_many(10, kind=kind)]
+    return Case({"waiting_for": kind}, shows=job_ids)
+
+
+def long_step(profile: Profile) -> Case:
+    claim = _claim(profile)
+    text = json.dumps("a long draft " * profile.size + "the end")
+    profile.client.execute(save_text(profile.client.caller, claim, "draft", text, True))
+    return Case({"job_id": claim.job_id}, shows=["the end"])
 
 
 def failed_job(profile: Profile) -> Case:

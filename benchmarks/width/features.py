@@ -108,9 +108,24 @@ FEATURES = (
         "constant",
         cases.job_that_waits,
         tool("job_send")
-        | command("job send {job_id} approval")
-        | form(JOB, "/send", message="approval")
-        | fcall("send {job_id} approval"),
+        | command("job send {job_id} approval true")
+        | form(JOB, "/answer/", value="true")
+        | fcall("send {job_id} approval true"),
+    ),
+    Feature(
+        "list waiting jobs",
+        "constant",
+        cases.waiting_jobs,
+        tool("job_list")
+        | command("job list --waiting {waiting_for}")
+        | page("/ui/inbox?waiting_for={waiting_for}")
+        | fcall("waiting {waiting_for}"),
+    ),
+    Feature(
+        "read a step whole",
+        "linear",
+        cases.long_step,
+        command("job show {job_id}") | page(JOB + "/saved?name=draft") | fcall("value {job_id} draft"),
     ),
     Feature(
         "bulk create",

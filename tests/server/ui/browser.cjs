@@ -49,7 +49,7 @@ function findLayoutProblems() {
   if (beyond > 0) problems.push(`${beyond} px beyond the window`);
   const rows = new Set([...document.querySelectorAll(".sections a")].map((link) => link.offsetTop));
   if (rows.size > 1) problems.push(`the navigation takes ${rows.size} rows`);
-  const widths = new Set([...document.querySelectorAll(".tile")].map((tile) => Math.round(tile.clientWidth / 2)));
+  const widths = new Set([...document.querySelectorAll(".tile:not(.inbox)")].map((tile) => Math.round(tile.clientWidth / 2)));
   if (Math.max(...widths) - Math.min(...widths) > 1) problems.push("the tiles differ in width");
   for (const name of innerWidth >= 1280 ? document.querySelectorAll("bdi.untrusted:not(.snippet *)") : []) {
     for (const word of name.textContent.matchAll(/\w{2,40}/g)) {
@@ -63,7 +63,7 @@ function findLayoutProblems() {
     const over = box.scrollWidth - box.clientWidth;
     if (over > 0) problems.push(`${over} px beyond a ${box.className}: ${box.textContent.trim().slice(0, 40)}`);
   }
-  for (const cell of document.querySelectorAll("td, [aria-labelledby=steps] dd")) {
+  for (const cell of document.querySelectorAll("td, .saved pre")) {
     const narrow = cell.offsetParent && cell.textContent.trim().length > 40 && cell.clientWidth < 110;
     if (narrow) problems.push(`${cell.clientWidth} px for ${cell.textContent.trim().slice(0, 40)}`);
   }
@@ -500,6 +500,44 @@ const commands = {
     }
     await context.close();
     return texts;
+  },
+
+  /** Go from the overview through the inbox to a waiting job, and answer true. */
+  async approve(browser, options) {
+    const { context, page } = await open(browser, options, { viewport: options.viewport, reducedMotion: "reduce" });
+    await signIn(page, options.token);
+    const problems = [];
+    const report = { problems };
+    const steps = { overview: ".tile.inbox", inbox: `main a:text-is("${options.kind}"), main a:has(:text-is("${options.kind}"))`, job: "text=Answer true" };
+    for (const [name, target] of Object.entries(steps)) {
+      await page.screenshot({ path: `${options.pictures}-${name}.png`, fullPage: true });
+      const { violations } = await new AxeBuilder({ page }).setLegacyMode(true).analyze();
+      problems.push(...(await page.evaluate(findLayoutProblems)), ...violations.map(({ id }) => `${name}: axe ${id}`));
+      report.text = await page.innerText("main");
+      report.isButtonInView = await page.locator(target).evaluate((button) => button.getBoundingClientRect().bottom < innerHeight);
+      await Promise.all([page.waitForEvent("load"), page.click(target)]);
+    }
+    report.flash = await page.textContent(".flash");
+    await context.close();
+    return report;
+  },
+
+  /** Keep a waiting job's page open while the job comes to ask something else, and then answer. */
+  async answerLate(browser, options) {
+    const { context, page } = await open(browser, options);
+    await signIn(page, options.token);
+    await page.goto(options.path);
+    await page.mouse.move(0, 0);
+    if (options.draft) await page.fill(".answer textarea", options.draft);
+    console.log(JSON.stringify("ready"));
+    await page.waitForSelector("[data-news]");
+    await page.waitForResponse((response) => response.url().includes("part=live") && response.status() === 304);
+    const report = { held: await page.textContent("#question"), offersNews: await page.isVisible("[data-news] button") };
+    await Promise.all([page.waitForEvent("load"), page.click(options.draft ? "text=Send JSON" : "text=Answer true")]);
+    report.flash = await page.textContent(".flash");
+    report.box = await page.inputValue(".answer textarea");
+    await context.close();
+    return report;
   },
 
   /** Take screenshots. */
