@@ -23,6 +23,7 @@ from tests.support.http_server import RunningServer
 from tests.support.programs import require
 from tests.support.queue import Clock, Queue
 from tests.support.servers import wait_until
+from tests.support.waiting import ask
 
 
 def test_scraping_requires_the_metrics_scope(server: RunningServer, queue: Queue, worker: str) -> None:
@@ -51,6 +52,17 @@ def test_job_counts_and_redis_statistics(server: RunningServer, queue: Queue, cl
         assert read_metric(text, f"shampoo_{name}") == {"": value}
     for name in ("memory_used_bytes", "clients", "script_calls_total", "script_seconds_total"):
         assert read_metric(text, f"shampoo_redis_{name}")[""] > 0
+
+
+def test_jobs_that_wait_for_a_message(server: RunningServer, queue: Queue, clock: Clock) -> None:
+    boss = queue.principal("boss", "p", "q", conductor=True)
+    boss.enqueue(kind="plain", project="p", delay_seconds=600)
+    for project in ("p", "q"):
+        ask(boss, project=project)
+        clock.advance(10)
+    text = scrape(server, queue)
+    assert read_metric(text, "shampoo_waiting_jobs", "kind") == {"k": 2, "plain": 0}
+    assert read_metric(text, "shampoo_oldest_waiting_seconds", "kind") == {"k": 20, "plain": 0}
 
 
 def count_outcomes(server: RunningServer, queue: Queue) -> dict[str, float]:

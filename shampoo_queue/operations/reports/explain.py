@@ -36,7 +36,7 @@ _LEASE_EXPIRED = (
 # By the type of a cause; see `causes.lua`.
 _PARENT_REMEDIES = {
     b"failed_job": "Retry the job that failed first, which brings this one back: `shampoo job retry {parent_id}`.",
-    b"failed_batch": "Retry the batch that failed, which brings this job back: `shampoo batch retry {parent_id}`.",
+    b"failed_batch": "Retry the failed batch, which brings this job back: `shampoo job retry --batch {parent_id}`.",
     b"deleted_parent": "It can run only without its parent: `shampoo job retry --ignore-parents {job_id}`.",
 }
 

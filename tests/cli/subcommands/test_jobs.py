@@ -572,7 +572,7 @@ def test_send_and_retry_from_start(queue: Queue, cli: Cli) -> None:
     job_id = client.enqueue(kind="k").job_id
     assert "must be JSON" in cli.run("job", "send", job_id, "approval", "yes").err
     assert not cli.done("job", "send", job_id, "approval", "-", input=b'\xef\xbb\xbf{"by": "ada"}\r\n')["duplicate"]
-    cli.done("job", "send", job_id, "go")
+    cli.done("job", "send", job_id, "go", "null")
     for selection in ([job_id], [job_id, "--from-start"], ["--kind", "k", "--from-start", "--yes"]):
         client.send(job_id, "go")
         client.fail(client.job_claim())

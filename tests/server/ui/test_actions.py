@@ -127,7 +127,7 @@ def test_job_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn, role:
         == {"own": {"release"}, "all": {"release", "fail", "prioritize", *cancel}, "nothing": set()}[sees]
     )
     boss.job_complete(job_id=live, outcome="failed")
-    assert check_actions(live) == ({"retry"} if sees == "all" else set())
+    assert check_actions(live) == ({"retry", "from-start"} if sees == "all" else set())
     if sees == "all":
         assert browser.submit(f"/ui/jobs/{live}/retry").startswith("Job requeued")
 

@@ -230,14 +230,17 @@ def test_outdated_form_changes_nothing_and_keeps_what_was_typed(
     queue: Queue, ada: Browser, subjects: Subjects, name: str
 ) -> None:
     for form in each_form(ada, getattr(subjects, name)):
-        if form.action.endswith(("/note", "/send")):
+        if form.action.endswith("/note"):
             continue
         subjects.outdate()
         before = count_changes(queue)
         response = ada.send(form)
         assert re.search("Nothing was done|Rejected: lease expired|0 jobs", read_flash(response)), form
         assert count_changes(queue) == before, form
-        assert all(is_kept(response, form, field) for field in form.fields), form
+        if "/send/" in form.action:  # a message for one version of a job is not offered to the next
+            assert "You had typed" in response.text and "data-kept" not in response.text
+        else:
+            assert all(is_kept(response, form, field) for field in form.fields), form
 
 
 @pytest.mark.parametrize("name", [name for name in SUBJECTS if name != "principals"])

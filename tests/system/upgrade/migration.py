@@ -8,6 +8,7 @@ import re
 import signal
 from collections.abc import Iterator
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -92,6 +93,8 @@ class Migration:
         for job in before["jobs"].values():
             if job["attempts"] and old_schema == 8:
                 job["start_by"] = None  # it had ended with the first attempt
+            if job.get("waiting_for") and is_a_year_ahead(job):
+                job["due_at"] = None  # a wait without a timeout is no longer shown as due
         self._run("new-upgrade", "operator", *CLI, "upgrade")
         keys = self._dump()
         self._run("new-upgrade", "operator", *CLI, "upgrade")
@@ -191,6 +194,12 @@ class Migration:
         deleted = [name for name, (_, is_permanent) in before.items() if is_permanent and name not in after]
         if changed or deleted:
             raise UpgradeFailed(f"{cause} changed {changed} and deleted {deleted}")
+
+
+def is_a_year_ahead(job: dict[str, Any]) -> bool:
+    """Return whether a job's record is due a year after its last change."""
+    due_at = datetime.fromisoformat(job["due_at"] or job["changed_at"])
+    return (due_at - datetime.fromisoformat(job["changed_at"])).days == 365
 
 
 def find_differences(old: Any, new: Any, path: str = "") -> Iterator[str]:

@@ -116,6 +116,7 @@ def write_outbox() -> None:
 
 def check_values() -> None:
     waiting, early = (refund.handle(load()[name]) for name in ("waiting", "early"))
+    assert [job.job_id for job in app.queue.ops.jobs(waiting_for="approval").entries] == [waiting.job_id]
     waiting.send("approval", "late")
     app.run(burst=True)
     assert waiting.result(timeout=0) == (QUOTE, 2, "late")
