@@ -28,7 +28,7 @@ def test_waiting_jobs_are_listed_with_their_message_and_age(cli: Cli, boss: Clie
     assert list_ids("--waiting") == list_ids("--waiting", "--kind", "k") == [first, second]
     assert list_ids("--waiting", "finance") == [second]
     assert cli.run("job", "list", "--waiting", "").error == "2 invalid_argument"
-    assert b",finance," in cli.run("job", "list", "--waiting", "--csv").out
+    assert b'"finance"' in cli.run("job", "list", "--waiting", "--csv").out
     assert re.search("has waited 2 h.* for approval", plain(on_terminal(cli, "job", "list", "--waiting")))
     for command in (["job", "list", "--waiting"], ["job", "show", first], ["explain", first]):
         assert not re.search(r"\bdue\b|due.at|until", plain(on_terminal(cli, *command)))

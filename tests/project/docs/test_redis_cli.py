@@ -18,6 +18,7 @@ from tests.support.load import open_queue
 from tests.support.programs import require
 from tests.support.queue import Queue
 from tests.support.servers import Cluster, Server, wait_until
+from tests.support.waiting import ask
 
 PAGE = "docs/redis-cli.md"
 
@@ -141,6 +142,9 @@ def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Ser
         for heading in ("Read errors", "Retry a kind or a batch", "Read the newest history", "Make changes"):
             reader.run(*find_examples(heading))
 
+        ask(client, kind="refund", project="shop", steps={"quote": {"amount": 40}})
+        reader.run(*find_examples("Answer a job that waits"))
+
         for node in nodes:
             node.call("ACL", "SETUSER", "default", "-fcall", "-function")
         client.job_claim()
@@ -149,5 +153,6 @@ def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Ser
         reader.run(*find_examples("Without Functions"))
         assert reader.not_run == []
         events = [event.event for event in queue.shampoo.history(limit=1_000) if event["actor"] == "ada"]
-        assert events == ["job.failed", "job.requeued", "job.released", "job.requeued", "kind.paused"]
+        answer = ["job.message_sent", "job.expedited"]
+        assert events == ["job.failed", "job.requeued", "job.released", "job.requeued", *answer, "kind.paused"]
         assert queue.problems() == []
