@@ -1,27 +1,100 @@
-"""A command that has credentials saves with its fence, and waits for a message with exit status 75."""
+"""A command with credentials saves and waits, with `shampoo job save`, `load` and `receive`."""
 
 import shlex
+from pathlib import Path
 
 import pytest
 
+from shampoo_queue import Client
+from shampoo_queue.contract import JobClaimResult
 from tests.support.cli import PROGRAM, Cli
 from tests.worker.helpers import Harness
+
+WORK = ("work", "--as", "w", "--kind", "k", "--burst", "--concurrency", "1", "--exec")
+
+
+@pytest.fixture(autouse=True)
+def _use_temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def enqueue(client: Client, **options: object) -> str:
+    return client.enqueue(kind="k", project="p", **options).job_id
+
+
+def claim_job(harness: Harness) -> JobClaimResult:
+    enqueue(harness.conductor)
+    return harness.client.job_claim(kind="k")
+
+
+def run_in(harness: Harness, claim: JobClaimResult, *arguments: str, stdin: bytes = b""):
+    variables = {"SHAMPOO_JOB_ID": claim.job_id, "SHAMPOO_JOB_FENCE": str(claim.fence)}
+    return Cli(harness.queue).run("job", *arguments, "--as", "w", input=stdin, env=harness.env | variables)
+
+
+def test_value_outlasts_its_run(harness: Harness) -> None:
+    first = claim_job(harness)
+    for arguments in (("row", "-1"), ("last", '"é"'), ("seen", "-"), ("nothing", "null")):
+        saved = run_in(harness, first, "save", *arguments, stdin=b"\xef\xbb\xbf[1]\r\n")
+        assert (saved.status, saved.out) == (0, b""), saved.err  # stdout would become part of the job's result
+    harness.client.defer(first)
+    second = harness.client.job_claim(kind="k")
+
+    loads = [("row", "0"), ("last",), ("seen",), ("nothing", "5"), ("missing",), ("missing", "-2")]
+    printed = [run_in(harness, second, "load", *arguments).out.decode() for arguments in loads]
+    assert printed == ["-1\n", '"é"\n', "[1]\n", "null\n", "null\n", "-2\n"]
+    for arguments in (("save", "row", "7"), ("load", "row"), ("receive", "approval")):
+        assert run_in(harness, first, *arguments).err.startswith("lease_expired")
+
+
+def test_receive_keeps_the_lease_until_its_message_arrives(harness: Harness) -> None:
+    claim = claim_job(harness)
+    waiting = run_in(harness, claim, "receive", "approval")
+    assert (waiting.status, waiting.out, harness.job(claim.job_id).status) == (75, b"", "claimed"), waiting.err
+    harness.conductor.send(claim.job_id, "approval", False)
+    received = run_in(harness, claim, "receive", "approval")
+    assert (received.status, received.out) == (0, b"false\n")
+
+
+@pytest.mark.direct_only
+def test_bad_input_names_its_cure(harness: Harness) -> None:
+    claim = claim_job(harness)
+    for arguments in (("save", "name", "ada"), ("load", "name", "ada")):
+        assert "with its quotes" in run_in(harness, claim, *arguments).err
+    outside = Cli(harness.queue).run("job", "load", "row")
+    assert outside.status == 2
+    assert "shampoo work --exec" in outside.err
+
+
+def format_receive(harness: Harness) -> str:
+    return shlex.join([*PROGRAM, "--url", harness.queue.engine.url, "job", "receive", "approval", "--as", "w"])
+
+
+@pytest.mark.parametrize(
+    "ending",
+    ["exit 0", *(pytest.param(each, marks=pytest.mark.integration) for each in ("exit 1", "exit 65", "kill $$"))],
+)
+def test_run_that_has_waited_is_deferred_whatever_its_status(harness: Harness, ending: str) -> None:
+    job_id = enqueue(harness.conductor, max_attempts=1, ttl_seconds=600)
+    work = (*WORK, f"{format_receive(harness)} || {{ echo half; {ending}; }}")
+    log = Cli(harness.queue).process(*work, env=harness.env).err
+    job = harness.job(job_id)
+    assert (job.status, job.waiting_for, job.due_at, job.start_by) == ("delayed", "approval", None, None)
+    assert (job.attempts, job.errors, job.result) == (0, [], None)
+    assert f"job {job_id} waits for a message" in log
+    assert "attempt 1" not in log
+
+    harness.conductor.send(job_id, "approval", {"by": "ada"})
+    assert Cli(harness.queue).run(*work, env=harness.env).status == 0
+    assert harness.conductor.result(job_id, timeout=0) == {"by": "ada"}
 
 
 @pytest.mark.integration
 @pytest.mark.direct_only
-def test_command_saves_and_waits(harness: Harness) -> None:
-    call = shlex.join([*PROGRAM, "--url", harness.queue.engine.url, "call", "--as", "w"])
-    claim = '--job-id "$SHAMPOO_JOB_ID" --fence "$SHAMPOO_JOB_FENCE"'
-    command = (
-        f'stored=$({call} job_load {claim}); case "$stored" in *approval*) echo "$stored"; exit;; esac; '
-        f"{call} job_save {claim} --name cursor --value 5 && exit 75"
-    )
-    job_id = harness.conductor.enqueue(kind="k", project="p", max_attempts=1).job_id
-    work = ("work", "--as", "w", "--kind", "k", "--burst", "--exec", command)
-    assert Cli(harness.queue).run(*work).status == 0
-    assert harness.job(job_id).status == "delayed", harness.job(job_id).errors
-    harness.conductor.send(job_id, "approval", True)
-    assert Cli(harness.queue).run(*work).status == 0
-    stored = harness.conductor.result(job_id, timeout=0)
-    assert (stored["values"], stored["messages"]) == ({"cursor": 5}, {"approval": True})
+def test_run_that_gets_its_message_after_all_is_not_repeated(harness: Harness) -> None:
+    job_id = enqueue(harness.conductor)
+    send = shlex.join([*PROGRAM, "--url", harness.queue.engine.url, "job", "send", job_id, "approval", "true"])
+    command = f"until {format_receive(harness)}; do {send} >&2; done"
+    assert Cli(harness.queue).run(*WORK, command).status == 0
+    assert harness.conductor.result(job_id, timeout=0) == "true"
+    assert harness.events(job_id).count("claimed") == 1

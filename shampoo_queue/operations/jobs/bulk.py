@@ -10,7 +10,7 @@ from copy import copy
 from functools import cache, partial
 from typing import Any
 
-from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobCreateResult, JobRenewResult
+from shampoo_queue.contract import JobClaimResult, JobCreateResult, JobRenewResult
 from shampoo_queue.contract.errors import (
     InvalidArgument,
     JobAlreadyTerminal,
@@ -171,9 +171,9 @@ def finish_and_claim(
 
 
 # The first item has one entry per outcome. The entry is None on success, a `ToolError` on rejection, or a
-# `JobCompleteResult` if a release failed the job. The other four items are the fields of `leases.ClaimReply`.
+# result if the server recorded another outcome. The other four items are the fields of `leases.ClaimReply`.
 FinishAndClaimReply = tuple[
-    list[JobCompleteResult | ToolError | None], list[JobClaimResult], str | None, float | None, float
+    list[FinishResult | ToolError | None], list[JobClaimResult], str | None, float | None, float
 ]
 
 

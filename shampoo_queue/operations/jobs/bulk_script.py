@@ -23,6 +23,7 @@ from shampoo_queue.storage.protocol import Operation, ScriptCall, Stream
 # In a chunk's size, each byte of options counts this many times. A chunk within the `chunk_bytes` limit is then also
 # within the smaller `chunk_options` limit.
 _OPTIONS_WEIGHT = limit("chunk_bytes") // limit("chunk_options") + 1
+_REPLACED = frozenset({"failed", "waiting"})  # the statuses of an outcome in whose place another was recorded
 
 
 class ScriptRequest(Request, ABC):
@@ -153,14 +154,14 @@ class FinishAndClaimRequest(ScriptRequest):
 class WorkerRequest(FinishAndClaimRequest):
     """A worker's call, which saves time by returning None for each outcome that was recorded as requested.
 
-    It builds a result only for a release that failed the job instead.
+    It builds a result only for a release that failed the job instead, and for an outcome that became a wait.
     """
 
     def build_results(self, statuses: list[str], meta: Meta) -> list[Any]:
-        if "failed" not in statuses:
+        if _REPLACED.isdisjoint(statuses):
             return [None] * len(statuses)
         results = super().build_results(statuses, meta)
-        return [result if status == "failed" else None for result, status in zip(results, statuses, strict=True)]
+        return [result if status in _REPLACED else None for result, status in zip(results, statuses, strict=True)]
 
 
 class ScriptBulkCall(BulkCall[ScriptRequest]):

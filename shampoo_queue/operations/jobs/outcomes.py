@@ -62,6 +62,7 @@ class JobOutcome(NamedTuple):
         result_json: The output of a completed job, as JSON text of up to 1 MiB.
         started: A deferred job was interrupted after its work began, so its `ttl_seconds` no longer apply.
         keep_place: A deferred job goes back to the front of its priority, unless it gets a delay or a group.
+        unless_waiting: If this run has asked for a message in vain, the job is deferred until that arrives instead.
     """
 
     claim: JobClaimResult
@@ -76,6 +77,7 @@ class JobOutcome(NamedTuple):
     result_json: str | None = None
     started: bool = False
     keep_place: bool = False
+    unless_waiting: bool = False
 
 
 _PLAIN_COMPLETION = JobOutcome(JobClaimResult(claimed=False), "completed")[1:]
@@ -89,6 +91,8 @@ def encode_outcome(item: Any) -> ScriptArgs:
     if item[1:] == _PLAIN_COMPLETION:  # the usual case
         return (encode_id(item.claim.job_id), "completed", fence, "", "")
     options = outcome_options(item)
+    if item.unless_waiting:
+        options = {**options, "unless_waiting": 1}
     if item.result_ref is not None:
         COMPLETE.validate({"job_id": "", "outcome": "completed", "result_ref": item.result_ref})
     return _pack_outcome(item.claim.job_id, item.outcome, fence, item.result_ref or "", options)
@@ -112,6 +116,8 @@ def decode_outcomes(outcomes: Iterable[Sequence[str]], statuses: Iterable[str], 
         # A release with an error fails the job if no attempt is left, or if the retry would miss the job's deadline.
         if status == "failed":
             fields["state"] = "failed"
+        elif status == "waiting":
+            fields["state"] = "queued"
         elif status == "idempotent" and outcome in ("completed", "failed"):
             fields.update(meta=meta._replace(replayed=True), idempotent=True)
         results.append(fields)

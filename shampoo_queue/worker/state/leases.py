@@ -43,6 +43,7 @@ class Lease:
     log_at = -inf  # when more of the log may be sent
     timeout: HandlerResult | None = None  # the attempt's result, once it has exceeded its time limit
     suspension: HandlerResult | None = None  # its result, once the handler has been left by `Suspended`
+    failure: HandlerResult | None = None  # a failed result that has yet to be logged
     was_cut_short = False  # whether the handler's code has got `Lost`, or a cancellation of its task
 
     def __init__(self, claim: JobClaimResult, handler: Handler, sent_at: float) -> None:

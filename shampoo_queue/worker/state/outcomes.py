@@ -10,7 +10,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 from math import inf
 
-from shampoo_queue.contract import JobCompleteResult, limit
+from shampoo_queue.contract import JobCompleteResult, JobReleaseResult, limit
 from shampoo_queue.contract.errors import (
     InvalidArgument,
     JobAlreadyTerminal,
@@ -24,7 +24,7 @@ from shampoo_queue.contract.errors import (
 )
 from shampoo_queue.operations.jobs.bulk import OUTCOME_ERRORS
 from shampoo_queue.operations.jobs.bulk_base import MAX_JOBS_PER_SCRIPT
-from shampoo_queue.operations.jobs.outcomes import JobOutcome, encode_outcome
+from shampoo_queue.operations.jobs.outcomes import FinishResult, JobOutcome, encode_outcome
 from shampoo_queue.storage.protocol import MAX_CHUNK_BYTES
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.state.commands import Command, Log, ReportDone, ReportFailure, ReportLost
@@ -107,11 +107,20 @@ class Outcomes:
         if result.action == "complete" and result.reason and not result.result:
             self._emit(Log(logging.WARNING, f"job {lease.claim.job_id} has completed, but {result.reason}"))
         if outcome.outcome == "failed" or result.action == "retry" or result.cause:
-            self._emit(ReportFailure(lease, result, final=outcome.outcome == "failed"))
+            lease.failure = result
+        if lease.policy.runs_command:  # only the reply tells if the command has called `shampoo job receive` in vain
+            outcome = outcome._replace(unless_waiting=True)
+        else:
+            self._report_failure(lease, outcome)
         if lease.log:
             self.held[lease] = outcome
         else:
             self._pending.append((lease, outcome))
+
+    def _report_failure(self, lease: Lease, outcome: JobOutcome) -> None:
+        if lease.failure:
+            self._emit(ReportFailure(lease, lease.failure, final=outcome.outcome == "failed"))
+            lease.failure = None
 
     def defer(self, lease: Lease, reason: str, *, keep_place: bool = False) -> None:
         """Queue a job's return, which refunds its attempt."""
@@ -153,6 +162,7 @@ class Outcomes:
             if lease.accepted and lease.expires_at <= now:
                 self.expired += 1
                 self._resent.pop(lease, None)
+                self._report_failure(lease, outcome)
                 self.report_lost(lease, "the lease expired before the result could be sent")
             else:
                 batch.append((lease, outcome))
@@ -210,18 +220,19 @@ class Outcomes:
         if refusal and sent is not refusal.outcome:
             self._emit(Log(logging.WARNING, f"job {lease.claim.job_id} is {sent.outcome}, but {sent.reason}"))
 
-    def settle(
-        self, batch: Sequence[Pending], replies: Sequence[JobCompleteResult | ToolError | None], now: float
-    ) -> None:
+    def settle(self, batch: Sequence[Pending], replies: Sequence[FinishResult | ToolError | None], now: float) -> None:
         """Act on the server's reply to each outcome.
 
         A `JobCompleteResult` means that we asked to release the job, but the server has failed it instead.
+        A `JobReleaseResult` means that it has deferred a command's job, whose run waits for a message.
         """
         done = []
         self.is_cut_off = False
         for (lease, sent), reply in zip(batch, replies, strict=True):
             if self._resent:
                 self._end_refusal(lease, sent)
+            if lease.failure and not isinstance(reply, JobReleaseResult):
+                self._report_failure(lease, sent)
             recorded = sent if reply is None else self._read_reply(lease, sent, reply, now)
             if recorded and lease.accepted:
                 lease.accepted = False
@@ -231,12 +242,15 @@ class Outcomes:
             self._emit(ReportDone(done))
 
     def _read_reply(
-        self, lease: Lease, sent: JobOutcome, reply: JobCompleteResult | ToolError, now: float
+        self, lease: Lease, sent: JobOutcome, reply: FinishResult | ToolError, now: float
     ) -> JobOutcome | None:
         """Act on a reply other than plain success, and return the outcome that the server has recorded, if any."""
         if isinstance(reply, JobCompleteResult):
             self._emit(Log(logging.ERROR, f"job {reply.job_id} has failed, because no retry could start in time"))
             return sent._replace(outcome="failed")
+        if isinstance(reply, JobReleaseResult):
+            self._emit(Log(logging.INFO, f"job {reply.job_id} waits for a message"))
+            return JobOutcome(lease.claim, "deferred")
         may_be_awaited = now < lease.expires_at or lease.claim.meta.group is not None
         if isinstance(reply, MAYBE_CANCELLED) and sent.outcome != "stopped" and may_be_awaited:
             self.confirm_stop(lease)
