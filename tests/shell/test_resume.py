@@ -2,12 +2,13 @@
 
 import shlex
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
-from tests.support.cli import PROGRAM, Cli
+from tests.support.cli import PROGRAM, Cli, CliResult
 from tests.worker.helpers import Harness
 
 WORK = ("work", "--as", "w", "--kind", "k", "--burst", "--concurrency", "1", "--exec")
@@ -18,7 +19,7 @@ def _use_temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.chdir(tmp_path)
 
 
-def enqueue(client: Client, **options: object) -> str:
+def enqueue(client: Client, **options: Any) -> str:
     return client.enqueue(kind="k", project="p", **options).job_id
 
 
@@ -27,7 +28,7 @@ def claim_job(harness: Harness) -> JobClaimResult:
     return harness.client.job_claim(kind="k")
 
 
-def run_in(harness: Harness, claim: JobClaimResult, *arguments: str, stdin: bytes = b""):
+def run_in(harness: Harness, claim: JobClaimResult, *arguments: str, stdin: bytes = b"") -> CliResult:
     variables = {"SHAMPOO_JOB_ID": claim.job_id, "SHAMPOO_JOB_FENCE": str(claim.fence)}
     return Cli(harness.queue).run("job", *arguments, "--as", "w", input=stdin, env=harness.env | variables)
 
@@ -43,8 +44,8 @@ def test_value_outlasts_its_run(harness: Harness) -> None:
     loads = [("row", "0"), ("last",), ("seen",), ("nothing", "5"), ("missing",), ("missing", "-2")]
     printed = [run_in(harness, second, "load", *arguments).out.decode() for arguments in loads]
     assert printed == ["-1\n", '"é"\n', "[1]\n", "null\n", "null\n", "-2\n"]
-    for arguments in (("save", "row", "7"), ("load", "row"), ("receive", "approval")):
-        assert run_in(harness, first, *arguments).err.startswith("lease_expired")
+    for stale in (("save", "row", "7"), ("load", "row"), ("receive", "approval")):
+        assert run_in(harness, first, *stale).err.startswith("lease_expired")
 
 
 def test_receive_keeps_the_lease_until_its_message_arrives(harness: Harness) -> None:
