@@ -39,7 +39,7 @@ function Actions.clear(ctx, batch)
 end
 
 function Actions.cancel(ctx, batch)
-  BatchCancellation.accept(ctx, batch)
+  BatchCancellation.accept(ctx, batch, nil, ctx.actor)
   return BatchUpkeep.cancel_jobs(ctx, batch)
 end
 

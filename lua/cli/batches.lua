@@ -31,6 +31,8 @@ function BatchCommands.show(ctx, input)
     'skipped_failed',
     'deleted_failures',
     'cancelled',
+    'cancelled_by',
+    'incomplete',
     'created_by',
   }) do
     show(ctx, field, fields[field] ~= '0' and fields[field])

@@ -54,6 +54,8 @@ def _decode_fields(row: Sequence[bytes]) -> Fields:
         "completed": counts["total"] - counts["pending"] - counts["failed"],
         "stopping": decode_int(stored["stopping"]),
         "cancelled": "cancelled" in stored,
+        "cancelled_by": stored.get("cancelled_by", ""),
+        "incomplete": "incomplete" in stored,
         "clearing": "clearing" in stored,
         "rate": float(f"{rate:.4g}"),
         "seconds_left": seconds_left,
@@ -195,6 +197,12 @@ def get_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
         BatchNotFound: The batch is missing or outside the caller's grants.
     """
     return decode_batch((yield from run_query(scope, "batch_get", encode_id(batch_id))))
+
+
+def list_follow_ups(scope: Scope, batch_id: str) -> Operation[list[str]]:
+    """Return the IDs of the ten newest jobs that have a batch as a parent, even if they have ended or are deleted."""
+    row = yield from run_query(scope, "batch_get", encode_id(batch_id))
+    return decode_hash(row).get("follow_ups", "").split()
 
 
 # A completed job's ID, kind, result, result_ref and reason.

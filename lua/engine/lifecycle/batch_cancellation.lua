@@ -50,8 +50,8 @@ end
 -- Closes and cancels a batch, unless it has completed. Returns whether that has changed anything.
 --
 -- `job_id` is the job whose failure is the cause, or nil if a caller asks for it. A caller's cancellation replaces
--- that of a job, but not the other way round.
-function BatchCancellation.accept(ctx, batch, job_id)
+-- that of a job, but not the other way round. `actor` is that caller's name, if this call is theirs.
+function BatchCancellation.accept(ctx, batch, job_id, actor)
   local is_repeated = batch.cancelled and (job_id or not (batch.has_spared or BatchCancellation.is_for_filler(batch)))
   if is_repeated or batch.status == 'completed' then
     return false
@@ -63,6 +63,7 @@ function BatchCancellation.accept(ctx, batch, job_id)
     cancelled = '1',
     cancellations = batch.cancellations + 1,
     cancelled_for = job_id or false,
+    cancelled_by = actor or false,
     has_spared = false,
     cancel_cursor = 0,
     refill_cursor = false,
@@ -74,7 +75,13 @@ end
 
 -- Lifts a batch's cancellation. The jobs that it has not reached go on, and the others can be retried like any.
 function BatchCancellation.lift(ctx, batch)
-  Batches.set(batch, { cancelled = false, cancelled_for = false, has_spared = false, cancel_cursor = false })
+  Batches.set(batch, {
+    cancelled = false,
+    cancelled_for = false,
+    cancelled_by = false,
+    has_spared = false,
+    cancel_cursor = false,
+  })
   BatchCounts.settle(ctx, batch)
 end
 

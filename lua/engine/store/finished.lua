@@ -106,6 +106,7 @@ function Finished.hold_parents(ctx, job)
       call('HSET', key, 'extended', '1', 'has_dependents', '1')
     elseif Batches.get_parent(ctx, parent_id) then
       call('ZADD', Finished.readers_key(ctx, parent_id), Finished.reader_score(job, parent_id), job.id)
+      Batches.add_follow_up(Batches.get(ctx, parent_id), job.id)
     end
   end
 end

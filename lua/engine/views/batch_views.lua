@@ -10,6 +10,9 @@ local FIELDS = {
   'skipped',
   'deleted_failures',
   'cancelled',
+  'cancelled_by',
+  'incomplete',
+  'follow_ups',
   'created_by',
   'created_at',
   'changed_at',
@@ -19,11 +22,12 @@ local MIN_MEASURED_MS = 1000
 local BatchViews = {}
 
 -- Returns how many jobs the workers have ended lately, and in how many milliseconds. For a batch that has ended, that
--- covers its whole life.
+-- covers all the time in which they worked on it.
 local function measure_work(ctx, batch, completed)
   if batch.ended_at then
     -- A batch from before schema 10 has counted no work.
-    return math.max(batch.worked, completed), batch.ended_at - batch.created_at
+    local last_at = batch.worked < completed and batch.ended_at or batch.worked_at
+    return math.max(batch.worked, completed), last_at - batch.created_at - batch.idle_ms
   end
   if ctx.now - batch.worked_at > Batches.RATE_MS or batch.cancel_cursor then
     return 0, Batches.RATE_MS

@@ -247,6 +247,27 @@ def test_rate_counts_from_when_the_work_began(client: Client, clock: Clock, seco
     assert (client.batch(batch_id).rate, client.batch(batch_id).seconds_left) == (0, None)
 
 
+def test_rate_of_an_ended_batch_leaves_out_its_idle_time(client: Client, clock: Clock) -> None:
+    batch_id, _ = fill(client, 4, close=False)
+    for idle_seconds in (3_600, 20):
+        clock.advance(idle_seconds)
+        claims = client.claim_many(2, kind="k")
+        for claim in claims:
+            clock.advance(2)
+            client.complete(claim)
+    clock.advance(600)
+    assert client.batch_close(batch_id).rate == 0.5
+
+
+def test_rate_of_an_ended_batch_covers_its_longest_job(client: Client, clock: Clock) -> None:
+    batch_id, _ = fill(client, 2)
+    slow = client.job_claim(kind="k")
+    clock.advance(20)
+    finish(client, "completed")
+    client.complete(slow)
+    assert client.batch(batch_id).rate == 0.1
+
+
 def test_only_a_workers_outcome_is_progress(client: Client, clock: Clock) -> None:
     batch_id, job_ids = fill(client, 6)
     client.cancel(client.job_claim(kind="k").job_id)

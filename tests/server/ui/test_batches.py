@@ -14,9 +14,10 @@ from shampoo_queue.contract.states import CompletionOutcome
 from shampoo_queue.server.ui.pages import batches
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
 from tests.server.ui.helpers import MARKUP, Browser, SignIn, check_page, find_link, list_job_ids, read_flash
-from tests.support.cli import Cli
+from tests.support.cli import Cli, on_terminal
 from tests.support.http_server import RunningServer
 from tests.support.queue import Clock, Queue
+from tests.support.retention import prune_jobs, set_retention
 from tests.support.servers import wait_until
 
 
@@ -249,3 +250,54 @@ def test_large_batch_is_cancelled_beside_busy_workers(unaudited: Queue, monkeypa
     assert {job_id for job_id, is_late in started if is_late} <= {behind}
     batch = boss.batch(batch_id)
     assert (batch.status, batch.completed + batch.failed) == ("failed", 20_000) and batch.completed < len(started)
+
+
+def test_batch_and_each_job_name_who_cancelled_it(
+    queue: Queue, ada: Browser, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(batches, "_CANCEL_SECONDS", 0)
+    batch_id, _ = fill(client, 250)
+    page = ada.send(ada.find_form(f"/ui/batches/{batch_id}", "Cancel batch"))
+    while client.batch(batch_id).clearing:
+        assert not client.job_claim()
+    assert [event.actor for event in queue.shampoo.history(limit=1_000) if event.cancelled] == ["ada"] * 250
+    assert "Cancelledby ada" in check_page(page).text
+    assert Cli(queue).done("batch", "show", batch_id)["cancelled_by"] == "ada"
+    ada.send(ada.find_form(f"/ui/bulk/retry?batch={batch_id}", "Retry 250 jobs"))
+    assert client.batch(batch_id).cancelled_by == ""
+
+
+def test_follow_ups_stay_on_the_page_once_they_have_ended(queue: Queue, ada: Browser, client: Client) -> None:
+    batch_id, _ = fill(client, 1)
+    job_ids = {follow(client, after=[batch_id]), follow(client, after_any=[batch_id])}
+    path = f"/ui/batches/{batch_id}"
+    finish(client, "completed")
+    job_ids.add(follow(client, after=[batch_id]))
+    assert list_job_ids(ada, path) == job_ids
+    client.complete(client.job_claim())
+    client.fail(client.job_claim(), reason="no printer")
+    assert list_job_ids(ada, path) == job_ids and "no printer" in check_page(ada.get(path)).text
+    set_retention(queue, keep_jobs=0)
+    prune_jobs(queue)
+    assert len(list_job_ids(ada, path)) == 2
+
+
+def test_batch_remembers_only_its_newest_follow_ups(queue: Queue, ada: Browser, client: Client) -> None:
+    batch_id, _ = fill(client, 0)
+    job_ids = [follow(client, after=[batch_id]) for _ in range(12)]
+    client.cancel(job_ids[-1])
+    queue.shampoo.ops.retry(job_ids[-1])
+    assert queue.command("HSTRLEN", queue.key("batch", batch_id), "follow_ups") < 11 * len(batch_id)
+    assert list_job_ids(ada, f"/ui/batches/{batch_id}") == set(job_ids[2:])
+
+
+def test_batch_says_why_it_has_failed_although_its_jobs_completed(queue: Queue, ada: Browser, client: Client) -> None:
+    batch_id, _ = fill(client, 3, close=False)
+    path = f"/ui/batches/{batch_id}"
+    assert "may lack jobs" not in ada.get(path).text
+    client.batch_cancel(batch_id)
+    ada.send(ada.find_form(find_link(ada, path, "Undo the cancellation"), "Retry 3 jobs"))
+    finish(client, "completed", "completed", "completed")
+    assert counts(client, batch_id) == ("failed", 0, 3, 0)
+    for text in (check_page(ada.get(path)).text, on_terminal(Cli(queue), "batch", "show", batch_id)):
+        assert "cancelled while open" in text and "may lack jobs" in text

@@ -216,10 +216,16 @@ def _describe_batch(record: Mapping[str, Any]) -> Iterator[RenderableType]:
     shown |= {name: f"{record[name]:,}" for name in ("total", "pending", "completed", "failed")}
     rare = ("stopping", "skipped", "skipped_pending", "skipped_failed", "deleted_failures")
     shown |= {name: f"{record[name]:,}" for name in rare if record[name]}
+    if record["incomplete"]:
+        shown["incomplete"] = "cancelled while open, so it may lack jobs"
     shown["rate"] = batches.format_rate(record["rate"])
     if not record["ended_at"]:
         shown["time left"] = _format_time_left(record) or "unknown"
-    shown |= {name: record[name] for name in ("cancelled", "created_by", "created_at", "ended_at") if record[name]}
+    shown |= {
+        name: record[name]
+        for name in ("cancelled", "cancelled_by", "created_by", "created_at", "ended_at")
+        if record[name]
+    }
     yield render.fields(shown)
 
 
