@@ -1,6 +1,6 @@
 """Find the jobs that wait for their own batch, through other jobs and batches.
 
-A create refuses such a job, but follows only 1,000 links in search of the cycle. Every cycle goes through a batch,
+A create or a wait refuses such a cycle, but follows only 1,000 links in search of it. Every cycle goes through a batch,
 because a job's parents are older than the job.
 """
 
@@ -58,13 +58,14 @@ def _list_links(scanner: Scanner, parent_id: str) -> Iterator[tuple[str, str, st
     A dependent that has no dependents itself is replaced with its batch, so that a large batch takes no memory.
     """
     for page in batched(_list_members(scanner, key("dependents", parent_id)), _PAGE_SIZE, strict=False):
-        fields = ("state", "blocked_by", "batch_id", "has_dependents")
+        fields = ("state", "blocked_by", "batch_id", "has_dependents", "fence", "waiting_for_batch")
         for each, row in zip(page, scanner.read(*(("HMGET", key("job", each), *fields) for each in page)), strict=True):
-            state, blocked_by, batch_id, has_dependents = ["?"] * len(fields) if row == WRONG_TYPE else row
+            values = ["?"] * len(fields) if row == WRONG_TYPE else row
+            state, blocked_by, batch_id, has_dependents, fence, wait = values
             if not state:  # a batch, which may wait for the job whose duplicate it has skipped
                 if scanner.read(("ZSCORE", key("batch_jobs", each, "awaited"), parent_id)) == [_AWAITED_PENDING]:
                     yield parent_id, each, parent_id
-            elif state == "queued" and parent_id in (blocked_by or ""):
+            elif state == "queued" and (parent_id in (blocked_by or "") or wait == f"{fence} {parent_id}"):
                 if has_dependents:
                     yield parent_id, each, each
                 if batch_id:

@@ -196,6 +196,14 @@ def test_child_may_not_wait_for_a_batch_that_needs_its_waiting_parent(client: Cl
         client.enqueue(kind="k", batch_id=batch_id, after=[claim.job_id])
 
 
+@pytest.mark.integration
+def test_doctor_finds_a_cycle_behind_more_dependents_than_a_wait_follows(queue: Queue, client: Client) -> None:
+    claim = start_filler(client)
+    fill(client, 1_000, after=[claim.job_id])
+    suspend(client, claim, fan_out(client, claim, 1, after=[claim.job_id]))
+    assert [finding.code for finding in admin.doctor(queue.shampoo)] == ["dependency_cycle"]
+
+
 def test_closed_batch_does_not_need_the_job_that_opened_it(client: Client) -> None:
     claim = start_filler(client)
     first = fan_out(client, claim, 1, "first", kind="other")
