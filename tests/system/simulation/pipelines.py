@@ -76,14 +76,17 @@ class Pipelines:
     def follow_cancellations(self) -> None:
         """Record the jobs that the steps of a cancellation have reached. Any call may run one, and no reply says so."""
         for batch in self.batches.values():
-            if batch.filler and batch.closed_at == NEVER and self._read("batch", batch.id, "cancelled"):
-                self._note_failed_filler(batch, batch.filler)
+            if batch.filler:
+                self._follow_filler(batch, batch.filler)
+            if batch.is_refilling:
+                self._follow_refill(batch)
             if not batch.is_clearing:
                 continue
             for job in [job for job in batch.jobs if job.is_doomed and job.state == "queued"]:
                 # Retention may delete a job in the very call that cancels it.
                 if self._read("job", job.id, "cancelled") or not self._read("job", job.id, "state"):
                     self._ledger.cancelled(job)
+                    batch.swept.append(job)
             batch.is_clearing = bool(self._read("batch", batch.id, "cancel_cursor"))
 
     def _read(self, family: str, name: str, field: str) -> Any:
@@ -124,7 +127,7 @@ class Pipelines:
         opening = operations.open_for_job(self._producer.caller, plan.name, plan.project, job.id, claim.fence, "", 0)
         try:
             batch_id = self._server.administer(self._producer.execute, opening)[0].batch_id
-            batch = self.batches.setdefault(plan, Batch(batch_id, plan.name, filler=job))
+            batch = job.own_batch = self.batches.setdefault(plan, Batch(batch_id, plan.name, filler=job))
             self.follow_cancellations()
             if batch.id != batch_id:
                 raise Violation(f"{job} has got another batch than in its last run")
@@ -147,12 +150,69 @@ class Pipelines:
         finally:
             current_fill.reset(token)
         for job in jobs:
-            if sum(other.plan is job.plan for other in self._ledger.jobs.values()) > 1:
+            copies = [other for other in self._ledger.jobs.values() if other.plan is job.plan and other is not job]
+            if not all(map(self._may_be_replaced, copies)):
                 raise Violation(f"{job} was created twice")
 
-    def _note_failed_filler(self, batch: Batch, filler: Job) -> None:
-        if filler.outcome(self._loop.now) not in ("failed", "exhausted"):
-            raise Violation(f"{batch} was cancelled although {filler}, which fills it, has not failed")
-        self._ledger.log(f"{batch} is cancelled, because its filler has failed")
-        batch.closed_at, batch.is_incomplete = self._loop.now, True
-        self._note_cancellation(batch)
+    def _may_be_replaced(self, job: Job) -> bool:
+        """A filler creates a follow-up again if that failed with its parent, never ran, and has been deleted."""
+        has_failed_with_parent = job.state == "queued" and job.status(self._loop.now) == "failed"
+        is_deleted = not self._read("job", job.id, "state")
+        return has_failed_with_parent and is_deleted and not (job.claims or job.plan.batch)
+
+    # Cancelling and retrying a filler
+
+    def cancel_and_retry(self, job: Job, delay_ms: int) -> Process[None]:
+        ops = self._queue.shampoo.ops
+        yield Wait(delay_ms)
+        if job.status(self._loop.now) != "queued":
+            return
+        is_waiting = any(claim.awaited and claim.is_deferred for claim in job.claims[-1:])
+        self._ledger.log(f"cancel {job} while it {'waits' if is_waiting else 'works'}")
+        self._server.administer(ops.cancel, job.id, "not needed")
+        self._ledger.cancelled(job)
+        self.follow_cancellations()
+        yield Wait(self._random.choice([1, 500, 8000]))
+        if self._read("job", job.id, "state"):
+            self._server.administer(ops.retry, job.id)
+            self._ledger.retried(job)
+            self.follow_cancellations()
+
+    def _follow_filler(self, batch: Batch, filler: Job) -> None:
+        """A batch is cancelled with its filler, or if that fails before it has closed it. A retry undoes either."""
+        now = self._loop.now
+        is_cancelled = self._read("batch", batch.id, "cancelled")
+        has_failed = filler.outcome(now) in ("failed", "exhausted") and batch.closed_at == NEVER
+        if batch.is_for_filler and filler.status(now) == "queued":
+            if is_cancelled:
+                raise Violation(f"{batch} stays cancelled although {filler}, which fills it, was retried")
+            self._note_retried_filler(batch)
+        elif is_cancelled and not batch.is_cancelled:
+            if not (filler.is_cancelled or has_failed):
+                raise Violation(f"{batch} was cancelled although {filler}, which fills it, has not failed")
+            self._ledger.log(f"{batch} is cancelled for its filler")
+            batch.is_for_filler, batch.is_incomplete = True, batch.closed_at == NEVER
+            batch.closed_at = min(batch.closed_at, now)
+            self._note_cancellation(batch)
+        elif filler.is_cancelled and not batch.is_cancelled and batch.status(now) == "queued":
+            has_steps_left = self._queue.command("EXISTS", self._queue.key("ended_parents"))
+            if not has_steps_left:
+                raise Violation(f"{batch} goes on although {filler}, which fills it, was cancelled")
+
+    def _note_retried_filler(self, batch: Batch) -> None:
+        self._ledger.log(f"{batch} comes back with its filler")
+        if batch.is_incomplete:
+            batch.closed_at = NEVER
+        batch.is_cancelled = batch.is_clearing = batch.is_for_filler = batch.is_incomplete = False
+        batch.is_refilling = True
+        for job in batch.jobs:
+            job.is_doomed = False
+
+    def _follow_refill(self, batch: Batch) -> None:
+        batch.swept = [job for job in batch.swept if self._read("job", job.id, "state")]
+        for job in [job for job in batch.swept if not self._read("job", job.id, "cancelled")]:
+            batch.swept.remove(job)
+            self._ledger.retried(job)
+        batch.is_refilling = self._read("batch", batch.id, "refill_cursor") is not None
+        if batch.swept and not (batch.is_refilling or batch.is_cancelled):
+            raise Violation(f"{batch.swept[0]} stays cancelled although its batch has come back")

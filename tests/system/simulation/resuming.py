@@ -33,7 +33,7 @@ def run_handler(job: Job, claim: JobClaimResult, link: Link, caller: Caller, sto
             yield Wait(STEP_MS)
             yield from link.execute(save_text(caller, claim, name, "1", step=True))
             if stop.has_begun:
-                return _suspend(0.0)
+                return suspend(0.0)
         had_message = job.has_message
         receipt = yield from link.execute(receive_text(caller, claim, MESSAGE, TIMEOUT_SECONDS))
     except ToolError as error:
@@ -43,8 +43,8 @@ def run_handler(job: Job, claim: JobClaimResult, link: Link, caller: Caller, sto
     if receipt.status != "waiting":
         return HandlerResult("complete")
     yield Wait(UNWIND_MS)
-    return _suspend(receipt.seconds_left)
+    return suspend(receipt.seconds_left)
 
 
-def _suspend(delay_seconds: float) -> HandlerResult:
+def suspend(delay_seconds: float) -> HandlerResult:
     return HandlerResult("defer", delay_seconds=delay_seconds, started=True, keep_place=True, is_explicit=True)

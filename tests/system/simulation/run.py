@@ -233,6 +233,8 @@ class Simulation:
             self.ledger.log(f"create job {job.number}, {job.id}, after {parent}: {plan}")
             if plan.message_ms is not None:
                 self.loop.call_later(plan.message_ms, self._send_message, job)
+            if plan.cancel_ms is not None:
+                self.loop.spawn(self._pipelines.cancel_and_retry(job, plan.cancel_ms))
         return [self.ledger.jobs[result.job_id] for result in results]
 
     def _send_message(self, job: Job) -> None:
@@ -316,6 +318,7 @@ class Simulation:
         self.ledger.log(f"cancel {job}")
         self.server.administer(self._ops.cancel, job.id, "not needed")
         self.ledger.cancelled(job)
+        self._pipelines.follow_cancellations()
 
     def _pause(self, name: str, pause: Callable[..., Any], resume: Callable[..., Any], *target: str) -> Process[None]:
         usage = self.ledger.usage(f"pause of {name}")

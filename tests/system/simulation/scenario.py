@@ -71,6 +71,8 @@ class JobPlan:
         actions: Those of its first starts. After them it completes.
         steps: How many steps it runs before it waits for a message. Most jobs do neither.
         message_ms: How long after its creation that message is sent, if ever.
+        waits: Whether it waits for the batch that it fills.
+        cancel_ms: How long after its creation it is cancelled, if ever. It is then retried.
     """
 
     project: str
@@ -94,6 +96,8 @@ class JobPlan:
     actions: list[str] = field(default_factory=list)
     steps: int = 0
     message_ms: int | None = None
+    waits: bool = False
+    cancel_ms: int | None = None
 
 
 class Scenario:
@@ -134,6 +138,7 @@ class Scenario:
         self.batches = self._draw_batches()
         self._add_pipelines()
         self._add_resuming_jobs()
+        self._add_waiting_jobs()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -487,6 +492,35 @@ class Scenario:
             self.arrivals.append((at, jobs))
             incident = random.choice(["crash", "crash", "stop", "lost request", "lost reply"])
             self.incidents.append((at + random.randrange(1000), f"{incident} of agents"))
+
+    def _add_waiting_jobs(self) -> None:
+        """Add jobs that wait for their batches, on two levels. Cancel and retry them, and kill their workers."""
+        random = Random(self.arrivals[0][0] * 8117 + 8)  # its own, as in `_add_ttls`
+        if random.random() >= 0.15:
+            return
+        self.projects = [*self.projects, "books"]
+        for name in ("book", "line"):
+            self.kinds[name] = Kind(name, attempts=100, time_limit=None)
+            function: Any = random.choice([_thread_handler, _async_handler])
+            handlers = {name: Handler(name, function, concurrency=3, lease_seconds=6, attempts=100, backoff=(0.5,))}
+            self.deployments.append(Deployment(name, ["books"], None, handlers, None, False, random.choice([1, 2])))
+
+        def draw_waiting_job(name: str, parts: int) -> JobPlan:
+            batch = BatchPlan(name, "books")
+            children = [draw_waiting_job(f"{name}.{n}", 0) for n in range(parts)]
+            children += [JobPlan("books", "line", random.choice([1, 300, 3000])) for _ in range(random.randint(1, 6))]
+            children[-1].actions = random.choice([[], [], [], ["retry"], ["fail"]])
+            for child in children:
+                child.batch = batch
+            return JobPlan("books", "book", 700, fills=batch, children=children, waits=True)
+
+        for n in range(4):
+            at = random.randrange(3000, 25_000)
+            job = draw_waiting_job(f"book {n}", random.randint(0, 2))
+            job.cancel_ms = random.choice([None, random.randrange(1500), random.randrange(5000)])
+            self.arrivals.append((at, [job]))
+            incident = random.choice(["crash", "crash", "stop", "lost request", "lost reply"])
+            self.incidents.append((at + random.randrange(3000), f"{incident} of book"))
 
     def _add_ttls(self) -> None:
         """Draw from a generator of their own, which leaves the seeds that have found bugs without any."""

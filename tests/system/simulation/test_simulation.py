@@ -18,7 +18,7 @@ from tests.system.simulation.server import copy_scripts
 
 MAX_SEEDS = 200  # in which a planted fault must be found
 SEEDS_THAT_FOUND_BUGS = (105, 154, 1270, 1410, 1633, 56, 1846)
-SEEDS_THAT_CORRECTED_CHECKS = (2215, 5546, 6109, 6322, 6657, 2347, 5896, 9627, 286, 586, 1813)
+SEEDS_THAT_CORRECTED_CHECKS = (2215, 5546, 6109, 6322, 6657, 2347, 5896, 9627, 286, 586, 1813, 10414)
 OTHER_SEEDS = [seed for seed in range(200) if seed not in SEEDS_THAT_FOUND_BUGS]
 
 integration = partial(pytest.param, marks=pytest.mark.integration)
@@ -51,6 +51,7 @@ STATE = "shampoo_queue.worker.state"
 UNLINK_NEWEST_JOB = "unlink(ctx, { { id = call('ZRANGE', ctx.prefix .. 'jobs', -1, -1)[1] }, unpack(jobs) })\n"
 LIFT_DEADLINE = "  if start_by then call('HSET', key, 'start_by', '') end\n  if queue.wakeups > 0"
 TRY_EACH_PROJECT = "local last = #projects\n  if true then return projects[first] and first end"
+WAITS = "engine/lifecycle/waits.lua"
 BATCH_COUNTS = "engine/lifecycle/batch_counts.lua"
 RELEASE_EARLY = (
     "  Dependencies.parent_ended(ctx, batch.id, 'completed')\n  if pending > 0 or batch.refill_cursor then\n"
@@ -148,6 +149,13 @@ FAULTS = {
     "message wakes nobody": Fault("claimable for", 26, "manage/job_send.lua", "Waits.wake(ctx, job)", ""),
     "message during the run": Fault(
         "claimable for", 26, "engine/lifecycle/transitions.lua", "job.messaged == job.fence", "false"
+    ),
+    "batch wakes nobody": Fault("claimable for", 69, WAITS, "    Waits.wake(ctx, job)\n", ""),
+    "batch outlives its cancelled job": Fault(
+        "goes on although", 69, "engine/lifecycle/transitions.lua", "Dependencies.parent_cancelled(ctx, job.id)", ""
+    ),
+    "batch is not refilled": Fault(
+        "stays cancelled", 69, "engine/lifecycle/batch_cancellation.lua", "{ refill_cursor = 0 }", "{}"
     ),
     "no follow-up": Fault("claimable for", 29, BATCH_COUNTS, "Dependencies.parent_ended(ctx, batch.id, status)", ""),
 }
