@@ -28,7 +28,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, AnyOperation, remote
 from shampoo_queue.operations.calls.request_ids import check_request_id
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, convert_result
-from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, retries, values, waiting
+from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, retries, values, waiting, waits
 from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.reports import explain
 from shampoo_queue.operations.reports.counts import count_jobs
@@ -70,8 +70,9 @@ class _Finish(outcomes.FinishScript):
             fields["error"] = cut_detail(error, _MAX_DETAIL_BYTES)
             fields.setdefault("reason", f"{error.type}: {error.message}")
         claim = {name: fields.pop(name) for name in ("job_id", "fence") if name in fields}
+        wait = waits.encode_wait(fields.pop("waiting_for", None), fields.get("delay_seconds"))
         item = outcomes.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)
-        options = outcomes.outcome_options(item)
+        options = {**outcomes.outcome_options(item), **wait}
         return claim | {"outcome": item.outcome, "result_ref": item.result_ref or "", "options": options}
 
 

@@ -18,7 +18,7 @@ from shampoo_queue.operations.calls.arguments import cut_detail
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, IDENTIFY, MAX_WAIT_SECONDS, OPERATIONS
 from shampoo_queue.operations.calls.request_ids import ForwardedRequestIds, call_digest
-from shampoo_queue.operations.jobs import waits, workers  # noqa: F401  the same
+from shampoo_queue.operations.jobs import workers  # noqa: F401  the same
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import ERROR_HEADERS, JsonResponse, read_json_body

@@ -1,15 +1,26 @@
-"""Let a running job wait for a batch that it has opened. `lua/engine/lifecycle/waits.lua` has the rules."""
+"""Let a running job wait for its batch, or defer it for a wait. `lua/engine/lifecycle/waits.lua` has the rules."""
 
-from typing import Literal, cast
+from typing import Any, Literal, cast
 
 from shampoo_queue.contract.errors import NotDurable
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations.calls.arguments import check_fence
+from shampoo_queue.operations.calls.arguments import check_fence, encode_delay
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.jobs.values import check_value_name
 from shampoo_queue.storage.protocol import Operation
 
 WaitStatus = Literal["completed", "failed", "waiting"]
+
+
+def encode_wait(waiting_for: str | None, delay_seconds: float | None) -> dict[str, Any]:
+    """Return the options with which a deferral waits for a message or a batch. Without a delay, the wait has no end."""
+    if waiting_for is None:
+        return {}
+    options: dict[str, Any] = {"waiting_for": check_value_name(waiting_for)}
+    if delay_seconds is not None:
+        options["delay_ms"] = encode_delay("delay_seconds", delay_seconds)
+    return options
 
 
 @remote("batches.await.v1", "job_defer")

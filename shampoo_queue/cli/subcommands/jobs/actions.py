@@ -57,7 +57,7 @@ def job_run_now(job_id: str | None, yes: bool, **filters: str | None) -> None:
 
 @click.command("retry", cls=Command, params=[status_option(triage.ACTION_STATUSES["retry"]), *FILTERS, *_BULK])
 @click.option(
-    "--from-start", is_flag=True, help="Drop their saved values, steps and messages, so that they start over."
+    "--from-start", is_flag=True, help="Drop their values, steps, messages and batches, so that they start over."
 )
 @click.option(
     "--ignore-parents",
