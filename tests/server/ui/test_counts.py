@@ -102,6 +102,24 @@ def test_page_of_a_cause_has_the_jobs_of_its_row(ada: Browser, page: str, count:
         assert set() < list_job_ids(ada, unescape(action)) <= list_job_ids(ada, cause)
 
 
+def test_job_that_is_stopping_is_counted_where_it_is_listed(ada: Browser, boss: Client) -> None:
+    batch_id, _ = fill(boss, 3)
+    boss.cancel(boss.job_claim().job_id)
+    for path, expected in ((f"/ui/batches/{batch_id}", [3, 2, 0, 1]), ("/ui/batches", [3, 1])):
+        counts = list_counts(ada, path)
+        assert [count for count, _ in counts] == [count_shown(ada, address) for _, address in counts] == expected
+
+
+def test_count_of_a_plans_reviews_leads_to_them(queue: Queue, ada: Browser, boss: Client) -> None:
+    quorum_id = queue.shampoo.registry.quorum_open("p")
+    _, *submitted = (boss.lane_create(quorum_id=quorum_id, branch=f"lanes/search/{name}").lane_id for name in "abc")
+    for lane_id in submitted:
+        boss.lane_review(lane_id=lane_id, decision="submit")
+    ((count, address),) = list_counts(ada, "/ui/plans")
+    reviews = re.findall(r'<section id="(task-\w+)"', ada.get(address).text)
+    assert count == len(reviews) == 2 and address.endswith(f"#{reviews[0]}")
+
+
 def test_kinds_count_every_job(ada: Browser, batch_id: str) -> None:
     assert sum(count for count, _ in list_counts(ada, "/ui/kinds")) == len(list_job_ids(ada, "/ui/jobs"))
 
