@@ -128,7 +128,7 @@ class BatchShipments:
         found = self._find(batch_id)
         if found and found.is_open:
             raise InvalidArgument("the batch has jobs in another open transaction: close it after that commits")
-        used = found.shipment.outbox if found and found.shipment.is_saved else None
+        used = found and found.shipment.outbox
         outboxes = self._outboxes.list_outboxes()
         is_deferred = any(_add_close(outbox, batch_id, expects_rows=outbox is used) for outbox in outboxes)
         if found:
@@ -191,7 +191,7 @@ def watch_batch(batch_id: str) -> list[Shipment]:
 
 def _note_for_own_batch(shipment: Shipment, batch_ids: Collection[str]) -> None:
     batch_id, shipments = _watched.get(("", []))
-    if shipment.is_saved and batch_id in batch_ids:
+    if shipment.outbox and batch_id in batch_ids:
         while shipments and shipments[-1].state is State.SENT:
             shipments.pop()
         shipments.append(shipment)

@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from functools import update_wrapper
@@ -16,7 +16,7 @@ from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.app.handles import JobHandle
 from shampoo_queue.app.json_format import Codec, UnknownArgument
-from shampoo_queue.app.pending_handles import PendingHandle
+from shampoo_queue.app.pending_handles import PendingHandle, PendingParent
 from shampoo_queue.app.transactions import TransactionOptions
 from shampoo_queue.contract import JobCreateResult, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, ToolError
@@ -112,6 +112,8 @@ class JobFunction[**P, T, R]:
         if options.keys() & {"delay_seconds", "run_at"}:
             merged.update(delay_seconds=None, run_at=None)
         merged.update(options)
+        for name in options.keys() & {"after", "after_any"}:
+            merged[name] = _wrap_pending(merged[name])
         if "batch" in merged:
             merged["batch_id"] = resolve_batch(merged.pop("batch"))
         job = copy(self)
@@ -239,10 +241,16 @@ class JobFunction[**P, T, R]:
         __getattr__ = explain_missing(_FUNCTION_HINTS)
 
 
+def _wrap_pending(parents: object) -> object:
+    if isinstance(parents, Collection) and any(isinstance(parent, PendingHandle) for parent in parents):
+        return [PendingParent(parent) if isinstance(parent, PendingHandle) else parent for parent in parents]
+    return parents
+
+
 def _list_pending_parents(options: Mapping[str, Any]) -> list[PendingHandle[Any]]:
     """Return the parents that may still be in the outbox, where a job that is sent at once would not find them."""
     lists = [options[name] for name in ("after", "after_any") if options.get(name) is not None]
-    return [parent for parents in lists for parent in parents if isinstance(parent, PendingHandle)]
+    return [parent.handle for parents in lists for parent in parents if isinstance(parent, PendingParent)]
 
 
 def warn_of_bad_annotations(jobs: Mapping[str, JobFunction[..., Any, Any]], kinds: Sequence[str]) -> None:

@@ -98,8 +98,7 @@ def check_outbox(databases: Sequence[str] | None = None, **kwargs: Any) -> Itera
     for alias in find_layout().outboxes:
         if alias in ([DEFAULT_DB_ALIAS] if databases is None else databases) and _lacks_outbox(alias):
             yield checks.Warning(
-                f"DATABASES[{alias!r}] has no outbox table, so a crash or an outage of Redis can lose the tasks that "
-                "are enqueued in its transactions.",
+                f"DATABASES[{alias!r}] has no outbox table, so no task can be enqueued in its transactions.",
                 hint=f"Run 'manage.py migrate --database {alias}'.",
                 id="shampoo.W006",
             )

@@ -11,24 +11,21 @@ from contextvars import Context
 from typing import Any, NamedTuple
 
 from django.apps import apps
-from django.db import connections, router
+from django.db import DEFAULT_DB_ALIAS, Error, connections, router
+
+from shampoo_queue.outbox.table import FIND_SCHEMA
 
 APP_NAME = "shampoo_queue.django"
 NO_DATABASE = "django.db.backends.dummy"
 ROUTER_SAMPLES = 32  # for each model, because a router may choose among its replicas at random
-FIND_SCHEMA = """
-SELECT
-    (SELECT setting = reset_val FROM pg_settings WHERE name = 'search_path'),
-    (SELECT nspname FROM pg_namespace JOIN pg_class ON relnamespace = pg_namespace.oid
-     WHERE pg_class.oid = to_regclass('shampoo_outbox'))
-"""
 
 
 class Layout(NamedTuple):
-    """The aliases of the read replicas, and of the databases that may have an outbox."""
+    """The aliases of the known read replicas, of the databases that may have an outbox, and of the one for writes."""
 
     replicas: set[str]
     outboxes: list[str]
+    primary: str = DEFAULT_DB_ALIAS
 
 
 _layout: tuple[object, Layout] | None = None  # with the routers and aliases that it was found for
@@ -57,6 +54,8 @@ def _ask_routers() -> Layout:
         return Layout(replicas, [])
     aliases = [alias for alias, database in connections.settings.items() if database["ENGINE"] != NO_DATABASE]
     allowed = [alias for alias in aliases if alias not in replicas and router.allow_migrate_model(alias, get_model())]
+    with suppress(Exception):  # a router may insist on a request's tenant
+        return Layout(replicas, allowed, router.db_for_write(get_model("OutboxQueue")))
     return Layout(replicas, allowed)
 
 
@@ -84,16 +83,26 @@ def find_schema(alias: str) -> str | None:
 def _query_schema(alias: str) -> tuple[bool, str | None]:
     with connections[alias].cursor() as cursor:
         cursor.execute(FIND_SCHEMA)
-        is_like_new, schema = cursor.fetchone()
+        is_like_new, schema, _only = cursor.fetchone()
     return is_like_new, schema
 
 
-def _call_apart[T](function: Callable[[], T]) -> T:
-    def call() -> T:
-        try:
-            return function()
-        finally:
+def call_unpooled[T](function: Callable[[], T]) -> T:
+    """Call a function with connections that are closed afterwards. Needs a thread of its own.
+
+    They come from no pool, which may be empty because of the very requests that wait for this.
+    """
+    for alias, database in connections.settings.items():
+        if database["OPTIONS"].get("pool"):
+            options = {name: value for name, value in database["OPTIONS"].items() if name != "pool"}
+            connections[alias] = type(connections[alias])(database | {"OPTIONS": options}, alias)
+    try:
+        return function()
+    finally:
+        with suppress(Error):
             connections.close_all()
 
+
+def _call_apart[T](function: Callable[[], T]) -> T:
     with ThreadPoolExecutor(1) as thread:
-        return thread.submit(Context().run, call).result()
+        return thread.submit(Context().run, call_unpooled, function).result()

@@ -1,16 +1,17 @@
 """The queries on the outbox's tables. Each names its database, because a row must share its caller's transaction."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from datetime import timedelta
+from functools import cache
 from typing import Any
 
-from django.db import DatabaseError, Error, connections, transaction
-from django.db.models import QuerySet
+from django.db import DatabaseError, connections, transaction
+from django.db.models import Case, QuerySet, When
 from django.db.models.functions import Length, Now
 
-from shampoo_queue.django.databases import find_layout, find_schema, get_model
-from shampoo_queue.outbox.table import PAGE_ROWS, Row, Table, by_primary_key, describe
+from shampoo_queue.django.databases import call_unpooled, find_layout, find_schema, get_model
+from shampoo_queue.outbox.table import PAGE_ROWS, SMALL_JOB_SIZE, WITHOUT_FLUSH, Row, Table, by_primary_key, describe
 from shampoo_queue.storage.protocol import split_chunks
 from shampoo_queue.util.safe_logger import SafeLogger
 
@@ -25,6 +26,10 @@ class DjangoTable:
         self.name = alias
         self._is_known = is_known  # whether the table is known to exist
 
+    @property
+    def is_primary(self) -> bool:
+        return self.name == find_layout().primary
+
     def now(self, offset: timedelta = timedelta()) -> Any:
         return Now() + offset if offset else Now()
 
@@ -35,9 +40,9 @@ class DjangoTable:
         return self._is_known
 
     def read(self, count: int, **where: Any) -> list[Row]:
-        with self._select() as rows:
-            rows = rows.annotate(size=Length("job"), now=Now()).filter(**where).order_by("id")
-            return [Row(id_, str(job_id), *rest) for id_, job_id, *rest in rows.values_list(*Row._fields)[:count]]
+        with self._select():
+            rows = _query_columns(self.name).filter(**where)[:count]
+            return [Row(id_, str(job_id), *rest) for id_, job_id, *rest in rows]
 
     def read_jobs(self, **where: Any) -> dict[int, str]:
         with self._select() as rows:
@@ -51,8 +56,11 @@ class DjangoTable:
         with self._select(commits=True) as rows, self._by_primary_key(where):
             return int(rows.filter(**where).update(**values))
 
-    def delete(self, **where: Any) -> int:
+    def delete(self, *, is_durable: bool = True, **where: Any) -> int:
         with self._select(commits=True) as rows, self._by_primary_key(where):
+            connection = connections[self.name]
+            if not is_durable and connection.vendor == "postgresql" and connection.get_autocommit():
+                rows = rows.extra(where=[WITHOUT_FLUSH])  # noqa: S610
             # Send no `post_delete`, for the reason given in `_create`.
             return int(rows.filter(**where)._raw_delete(self.name))  # noqa: SLF001
 
@@ -115,22 +123,32 @@ class DjangoTable:
         if schema is None:
             raise DatabaseError(f"a new connection finds no table {name}")
         with connection.execute_wrapper(qualify) if schema else nullcontext():
-            yield get_model().objects.using(self.name).filter(database=self.name)
+            yield _query_rows(self.name).all()
         if commits and not (connection.in_atomic_block or connection.get_autocommit()):
             connection.commit()
+
+
+# Building a query costs Django more than running it, so their common parts are built once.
+@cache
+def _query_rows(alias: str) -> QuerySet:
+    return get_model().objects.using(alias).filter(database=alias)
+
+
+@cache
+def _query_columns(alias: str) -> QuerySet:
+    small_job = Case(When(size__lte=SMALL_JOB_SIZE, then="job"))
+    rows = _query_rows(alias).annotate(size=Length("job"), small_job=small_job, now=Now())
+    return rows.order_by("id").values_list(*Row._fields)
 
 
 class DjangoStore:
     """The `Store` of a site."""
 
     log = SafeLogger("shampoo_queue.django")
+    needs_tables = False  # a system check reports that, unless the site sends every task at once
 
     def run[T](self, work: Callable[[Sequence[Table]], T]) -> T:
-        try:
-            return work(list_tables())
-        finally:
-            with suppress(Error):
-                connections.close_all()  # this thread's, so that it takes none from a pool between sweeps
+        return call_unpooled(lambda: work(list_tables()))
 
     def alert(self, problem: str) -> None:
         self.log.error("%s", problem)

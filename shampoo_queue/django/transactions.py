@@ -17,9 +17,9 @@ from shampoo_queue.django.outbox_table import STORE, DjangoStore, DjangoTable
 from shampoo_queue.outbox.outbox import Outbox
 from shampoo_queue.outbox.shipment import Shipment
 
-NO_OUTBOX = (
-    "a database has autocommit off, so only the outbox can tell whether its transaction commits. Add "
-    "'shampoo_queue.django' to INSTALLED_APPS and migrate each database that is in a transaction, or use atomic()"
+CURES = (
+    "Add 'shampoo_queue.django' to INSTALLED_APPS and run 'manage.py migrate', or send the job at once: with "
+    "options(on_commit=False) for an App's job, and with the backend's option 'enqueue_on_commit': False for a task"
 )
 
 
@@ -39,24 +39,32 @@ class DjangoAdapter:
         """See `TransactionAdapter.add`. ``then`` is called once the jobs are sent or left to the sweeps.
 
         Raises:
-            ConfigurationError: Autocommit is off, and a database has no outbox.
+            ConfigurationError: No open database can take the rows, or autocommit is off and one of them cannot.
         """
         outbox = shipment.outbox
         databases = [alias for alias in self._hooks if alias not in find_layout().replicas]
-        saved = _save(outbox, shipment, databases) if outbox else []
-        # Django calls nothing at a `commit()` with autocommit off, so the sweeps send such jobs.
-        if any(_is_manual(connections[alias]) for alias in databases) and not self._is_test:
-            if not (outbox and saved == databases):
-                raise ConfigurationError(NO_OUTBOX)
-            shipment.note_unknown(threading.get_ident())
-            outbox.sweeper.wake_if_due()
-            then()
-            return
+        saved: list[str] = []
+        if not self._is_test:
+            if outbox is None:
+                raise _refuse(dict.fromkeys(self._hooks, "the app is not installed"))
+            saved, problems = _save(outbox, shipment, databases)
+            is_manual = any(_is_manual(connections[alias]) for alias in databases)
+            if not saved or (is_manual and problems):
+                raise _refuse(problems or dict.fromkeys(self._hooks, "it is a read replica"))
+            for alias, problem in problems.items():
+                if alias in find_layout().outboxes and not connections[alias].needs_rollback:
+                    _warn_of_table(alias, problem)
+            shipment.note_saved()
+            if is_manual:  # Django calls nothing at a `commit()` with autocommit off, so the sweeps send such jobs
+                shipment.note_unknown(threading.get_ident())
+                outbox.sweeper.wake_if_due()
+                then()
+                return
 
         def send() -> None:
             shipment.note_ended(is_committed=True)
-            if not (outbox and saved):
-                shipment.create_unsaved(STORE.log)
+            if outbox is None:
+                shipment.create_unsaved()
             elif _send_saved(outbox, shipment.job_ids, databases, saved):
                 shipment.note_sent()
             then()
@@ -70,24 +78,15 @@ class DjangoAdapter:
         """Call a function when the last database has committed, or never if one rolls back. Return whether one is open.
 
         Django forgets a callback when the `atomic` block in which it was added is rolled back, so that counts too.
-        If the function raises, so does the end of the `atomic` block.
         """
         waiting = {alias: connections[alias] for alias in self._hooks}
 
-        def committed(alias: str, callbacks: list[Any]) -> None:
+        def committed(alias: str) -> None:
             waiting.pop(alias, None)
-            if waiting:
-                return
-            try:
+            if not waiting:
                 function()
-            except Exception as error:
-                # Django skips the remaining callbacks after an exception, so raise it from a new, last one. That works
-                # if Django is taking the callbacks off this list. It uses a copy after the rollback of a savepoint.
-                if connections[alias].in_atomic_block or _has_callback(callbacks, ours[alias]):
-                    raise
-                callbacks.append((set(), partial(_raise, error), False))
 
-        ours = {alias: partial(committed, alias, connection.run_on_commit) for alias, connection in waiting.items()}
+        ours = {alias: partial(committed, alias) for alias in waiting}
         for alias, hook in self._hooks.items():
             hook(ours[alias])
         # Django only appends to this list, and replaces it at a commit and at any rollback. That saves most searches.
@@ -148,20 +147,23 @@ def _is_manual(connection: Any) -> bool:
     return not connection.autocommit
 
 
-def _save(outbox: Outbox, shipment: Shipment, databases: Sequence[str]) -> list[str]:
-    """Write the jobs in the transactions of these databases. Return those that took them."""
+def _save(outbox: Outbox, shipment: Shipment, databases: Sequence[str]) -> tuple[list[str], dict[str, str]]:
+    """Write the jobs in the transactions of these databases. Return those that took them, and the others' reasons."""
     columns = outbox.build_rows(shipment.jobs)
-    saved = []
+    problems = {}
     for alias in databases:
-        if alias not in find_layout().outboxes or connections[alias].needs_rollback:
-            continue
-        if problem := DjangoTable(alias).insert(columns, databases):
-            _warn_of_table(alias, problem)
-        else:
-            saved.append(alias)
-    if saved:
-        shipment.note_saved()
-    return saved
+        if alias not in find_layout().outboxes:
+            problems[alias] = "a router's allow_migrate excludes the app"
+        elif connections[alias].needs_rollback:
+            problems[alias] = "its transaction can only roll back"
+        elif problem := DjangoTable(alias).insert(columns, databases):
+            problems[alias] = problem
+    return [alias for alias in databases if alias not in problems], problems
+
+
+def _refuse(problems: dict[str, str]) -> ConfigurationError:
+    causes = "; ".join(f"database {alias}: {problem}" for alias, problem in problems.items())
+    return ConfigurationError(f"this transaction has no outbox, so an outage could lose its job ({causes}). {CURES}")
 
 
 def _send_saved(outbox: Outbox, job_ids: Sequence[str], databases: Sequence[str], saved: Sequence[str]) -> bool:
@@ -216,10 +218,6 @@ class _ReleaseWatcher:
 
 def _has_callback(callbacks: Sequence[Any], ours: Callable[[], None]) -> bool:
     return any(callback is ours for _, callback, _ in callbacks)
-
-
-def _raise(error: Exception) -> None:
-    raise error
 
 
 @cache

@@ -18,7 +18,7 @@ from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import new_id
 from shampoo_queue.operations.outbox import identify_queue
 from shampoo_queue.outbox.pending import PendingJob
-from shampoo_queue.outbox.sender import SENDER_ERRORS, Offload, Sender, call_here, is_committed
+from shampoo_queue.outbox.sender import NEW_ROW_TIME, SENDER_ERRORS, Offload, Sender, call_here, is_committed
 from shampoo_queue.outbox.sweeper import Sweeper
 from shampoo_queue.outbox.table import (
     APP_BACKEND,
@@ -38,9 +38,9 @@ from shampoo_queue.outbox.table import (
     to_ascii,
 )
 
-NEW_ROW_TIME = timedelta(seconds=2)  # how long sweeps leave a new row to the process that wrote it
 OVERDUE_TIME = timedelta(minutes=10)  # a row that no sender has touched for this long is reported
 REMINDER_SECONDS = 3600  # how often a process reports a lasting problem
+CREATE_TABLES = "create the tables of shampoo_queue.sqlalchemy.metadata, with create_all or a migration"
 
 
 class Outbox:
@@ -177,6 +177,8 @@ class Outbox:
         backend, profile, _project = self._destination
         count = 0
         for table in tables:
+            if not (table.is_primary or table.read(1)):
+                continue
             table.record_queue_id(backend, profile, self._queue_id, replace=True)
             for rows in read_pages(table, backend=backend, profile__in=(profile, UNKNOWN_PROFILE)):
                 count += table.update({"queue_id": self._queue_id}, id__in=[row.id for row in rows])
@@ -205,9 +207,12 @@ class Outbox:
             is_empty = True
             try:
                 if not table.exists():
+                    if self._is_worker and self.store.needs_tables:
+                        problems[table.name] = f"a new connection to {table.name} finds no outbox: {CREATE_TABLES}"
                     continue
                 is_empty = not table.read(1)
-                has_rows |= self._sweep_table(tables, table, min_age, problems)
+                if table.is_primary or not is_empty:
+                    has_rows |= self._sweep_table(tables, table, min_age, problems)
             except SENDER_ERRORS as error:
                 if not is_empty:
                     has_rows = is_blocked = True
@@ -222,11 +227,8 @@ class Outbox:
         self, tables: Sequence[Table], table: Table, min_age: timedelta, problems: dict[object, str]
     ) -> bool:
         client = self._identify(self._projects)  # each time, because Redis may have lost its data since
-        backend, profile, _project = self._destination
-        recorded = table.read_queue_id(backend, profile)
-        if recorded is None and self._is_worker:
-            table.record_queue_id(backend, profile, self._queue_id, replace=False)
-            recorded = table.read_queue_id(backend, profile)
+        profile = self._destination.profile
+        recorded = self._find_recorded_queue(tables, table)
         queue_ids = [self._queue_id]
         if recorded == self._queue_id:
             queue_ids.append(UNKNOWN_QUEUE)
@@ -244,6 +246,16 @@ class Outbox:
             problems[table.name, recorded] = f"the outbox of {table.name} has rows for {advice}"
         problems |= self._find_stuck(table)
         return any(table.read(1, **where) for where in selections)
+
+    def _find_recorded_queue(self, tables: Sequence[Table], table: Table) -> str | None:
+        """Return the queue that a table belongs to: by its own record, or else by the primary's. A worker adds that."""
+        backend, profile, _project = self._destination
+        if recorded := table.read_queue_id(backend, profile):
+            return recorded
+        table = next((each for each in tables if each.is_primary and each.exists()), table)
+        if self._is_worker and not table.read_queue_id(backend, profile):
+            table.record_queue_id(backend, profile, self._queue_id, replace=False)
+        return table.read_queue_id(backend, profile)
 
     def _has_rows_of_another_queue(self, table: Table, min_age: timedelta) -> bool:
         left = self._select_own() | {"created_at__lte": table.now(-min_age)}

@@ -17,12 +17,12 @@ from shampoo_queue.operations.outbox import SeededJob, create_seeded
 MIN_TTL_SECONDS = 0.001
 
 
-class Duplicates(dict[str, str]):
-    """Maps the ID of each job that was a duplicate to that of the job that had its unique key."""
+class Answers(dict[str, str]):
+    """Maps the ID of each job with a unique key to the ID that the queue gave: its own, or that of the existing job."""
 
 
-# By the ID of a job with a unique key: where its handle learns that it was a duplicate, for as long as it has a handle.
-watched_duplicates: WeakValueDictionary[str, Duplicates] = WeakValueDictionary()
+# By the ID of a job with a unique key: where its handle and its dependents learn the answer, for as long as they exist.
+watched_answers: WeakValueDictionary[str, Answers] = WeakValueDictionary()
 
 
 class PendingJob(BaseModel):
@@ -139,15 +139,20 @@ def create_jobs(client: Client, jobs: Sequence[PendingJob], duplicates: dict[str
     """Create up to 100 jobs in order, or close one batch. Return the errors, by job ID.
 
     Args:
-        duplicates: The `Duplicates` that are known among their parents. This adds those that it finds.
+        duplicates: Gets the ID of each duplicate among the jobs and their parents, with that of the existing job.
     """
+    for parent in {parent for job in jobs for parent in job.parents}:
+        if (answer := watched_answers.get(parent, Answers()).get(parent, parent)) != parent:
+            duplicates[parent] = answer
     known = len(duplicates)
     errors = {}
     for job, result in zip(jobs, _call(client, [job.following(duplicates) for job in jobs]), strict=True):
         if isinstance(result, CallError):
             errors[job.job_id] = result
-        elif result and result.job_id != job.job_id:
-            duplicates[job.job_id] = watched_duplicates.get(job.job_id, duplicates)[job.job_id] = result.job_id
+        elif "unique_key" in job.options:
+            watched_answers.get(job.job_id, Answers())[job.job_id] = result.job_id
+            if result.job_id != job.job_id:
+                duplicates[job.job_id] = result.job_id
     # A parent that has only now turned out to be a duplicate was not found under its own ID.
     orphans = [job for job in jobs if errors and isinstance(errors.get(job.job_id), JobNotFound)]
     if orphans and len(duplicates) > known:

@@ -25,6 +25,7 @@ from shampoo_queue.outbox.table import BATCH, NOTHING, PAGE_ROWS, PARENTS, Row, 
 from shampoo_queue.storage.protocol import split_chunks
 from shampoo_queue.util.safe_logger import SafeLogger
 
+NEW_ROW_TIME = timedelta(seconds=2)  # how long sweeps leave a new row to the process that wrote it
 LOCK_TIME = timedelta(seconds=15)  # longer than one attempt to reach a silent server
 MAX_PAUSE = timedelta(minutes=1)  # between the attempts to send a rejected job
 LONGEST_TRANSACTION = timedelta(days=1)  # a database that still lacks a job's row by then has rolled back
@@ -136,10 +137,11 @@ class Sender:
         The lock is a column, and no transaction stays open. On SQLite, one would block all writers during a send.
         """
         table = self._table
-        ids = [row.id for row in rows]
-        lock = {"locked_until": table.now(LOCK_TIME), "locked_by": new_id()}
-        table.update(lock, id__in=ids, locked_until__lte=table.now())
-        texts = table.read_jobs(id__in=ids, locked_by=lock["locked_by"])
+        texts = {row.id: row.small_job for row in rows if row.small_job and self._is_left_to_us(row)}
+        if ids := [row.id for row in rows if row.id not in texts]:
+            lock = {"locked_until": table.now(LOCK_TIME), "locked_by": new_id()}
+            table.update(lock, id__in=ids, locked_until__lte=table.now())
+            texts |= table.read_jobs(id__in=ids, locked_by=lock["locked_by"])
         jobs = {}
         expired = []
         for row in rows:
@@ -157,6 +159,11 @@ class Sender:
                 expired.append(row)
         return jobs, expired
 
+    def _is_left_to_us(self, row: Row) -> bool:
+        """Return whether a row is too new for the sweeps, and so needs no lock. One with parents can still change."""
+        is_new = row.locked_until <= row.now < row.created_at + NEW_ROW_TIME / 2
+        return self._is_fresh and is_new and row.waits_for == NOTHING
+
     def _redirect_dependents(self, duplicates: Mapping[str, str]) -> None:
         """Have the rows that wait for a duplicate wait for the existing job, before the duplicate's row is deleted."""
         table = self._table
@@ -171,7 +178,7 @@ class Sender:
 
     def _delete(self, rows: Sequence[Row]) -> None:
         if rows:
-            self._table.delete(id__in=[row.id for row in rows])
+            self._table.delete(id__in=[row.id for row in rows], is_durable=False)  # such a row is only sent again
         for row in rows:
             for name in row.databases[1:]:
                 self._tables[name].delete(job_id=row.job_id)

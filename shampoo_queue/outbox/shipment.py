@@ -9,9 +9,8 @@ from shampoo_queue.client import Client
 from shampoo_queue.client.isolation import refuse_real_queue
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.outbox.outbox import Outbox
-from shampoo_queue.outbox.pending import Duplicates, PendingJob, create_jobs, watched_duplicates
+from shampoo_queue.outbox.pending import Answers, PendingJob, create_jobs, watched_answers
 from shampoo_queue.outbox.table import PAGE_ROWS
-from shampoo_queue.util.safe_logger import SafeLogger
 
 
 class State(Enum):
@@ -33,11 +32,12 @@ class Shipment:
     """The jobs of one call. An adapter reports what happens to them.
 
     Args:
-        outbox: Where to save them. Without one, they are only kept in memory until the commit.
+        outbox: Where to save them. A test has none, and keeps them in memory until the commit.
         connect: Returns the client that creates them if they are not saved.
 
     Attributes:
-        duplicates: Those of the jobs that this process found to be duplicates.
+        name: What messages call its first job.
+        answers: What the queue has told this process of the jobs that have a unique key.
         writer_id: Tells apart the transactions that are open at the same time. None if no later job can join it.
     """
 
@@ -46,27 +46,23 @@ class Shipment:
             refuse_real_queue()  # real workers would send the rows
         self.jobs = jobs
         self.job_ids = [job.job_id for job in jobs]
+        self.name = jobs[0].name
         self.outbox = outbox
-        self.duplicates = Duplicates()
+        self.answers = Answers()
         self.writer_id: int | None = None
         self._is_open: Callable[[], bool] | None = None
         self._state = State.ROLLED_BACK  # once the transaction is not open
         self._connect = connect
-        self._parents = [watched_duplicates.get(parent) for job in jobs for parent in job.parents]
+        self._parents = [watched_answers.get(parent) for job in jobs for parent in job.parents]  # to keep them
         for job_id, job in zip(self.job_ids, jobs, strict=True):
             if "unique_key" in job.options:
-                watched_duplicates[job_id] = self.duplicates
+                watched_answers[job_id] = self.answers
 
     @property
     def state(self) -> State:
         """Its current state."""
         is_open = self._is_open
         return State.OPEN if is_open and is_open() else self._state
-
-    @property
-    def is_saved(self) -> bool:
-        """Whether the jobs were written as rows."""
-        return not self.jobs
 
     def note_saved(self) -> None:
         """Record that the transaction has the rows, and free the jobs, which a handle would keep in memory."""
@@ -92,23 +88,13 @@ class Shipment:
         """Record that the queue has all the jobs of a committed shipment."""
         self._state = State.SENT
 
-    def create_unsaved(self, log: SafeLogger) -> None:
-        """Create jobs that have no rows. Raises the first error, like `Client.enqueue`."""
-        for parent in self._parents:
-            self.duplicates.update(parent or {})
+    def create_unsaved(self) -> None:
+        """Create the jobs of a test, which have no rows. Raises the first error, like `Client.enqueue`."""
         errors: dict[str, CallError] = {}
-        try:
-            for jobs in batched(self.jobs, PAGE_ROWS, strict=False):
-                errors |= create_jobs(self._connect(), jobs, self.duplicates)
-            for error in errors.values():
-                raise error  # noqa: TRY301
-        except Exception as error:
-            # Log it too, because the caller gets only the first of a transaction's errors.
-            job = next(job for job in self.jobs if job.job_id in errors or not errors)
-            message = f"could not enqueue {job.name} ({job.job_id}) after its commit, and it is not in the outbox"
-            log.exception("%s", message)
-            error.add_note(message)
-            raise
+        for jobs in batched(self.jobs, PAGE_ROWS, strict=False):
+            errors |= create_jobs(self._connect(), jobs, {})
+        for error in errors.values():
+            raise error
         self.note_sent()
 
 

@@ -13,9 +13,22 @@ from shampoo_queue.util.safe_logger import SafeLogger
 PAGE_ROWS = limit("chunk_jobs")
 NEAR_IDS = 3 * PAGE_ROWS
 MAX_NAME_LENGTH = 255
+SMALL_JOB_SIZE = 10_000  # a job up to this size is read with its row
 APP_BACKEND = ":app"  # the `backend` of an `App`'s rows. The alias of a Django backend has no colon
 UNKNOWN_PROFILE = ""  # a token decides the profile, and the server could not be asked
 UNKNOWN_QUEUE = ""
+
+# A condition with which PostgreSQL does not wait for the disk at the end of this one transaction.
+WITHOUT_FLUSH = "set_config('synchronous_commit', 'off', true) = 'off'"
+# For PostgreSQL: whether this connection still looks for tables as it did at first, where it finds the outbox, and the
+# only schema that has one.
+FIND_SCHEMA = """
+SELECT
+    (SELECT setting = reset_val AND current_user = session_user FROM pg_settings WHERE name = 'search_path'),
+    max(nspname::text) FILTER (WHERE pg_class.oid = to_regclass('shampoo_outbox')),
+    CASE count(*) WHEN 1 THEN max(nspname::text) END
+FROM pg_class JOIN pg_namespace ON relnamespace = pg_namespace.oid WHERE relname = 'shampoo_outbox'
+"""
 
 # The values of the column `waits_for`.
 NOTHING = ""
@@ -32,7 +45,7 @@ class Destination(NamedTuple):
 
 
 class Row(NamedTuple):
-    """A row without its job, which can be large. Its times come from the database's clock."""
+    """A row without its job if that is large. Its times come from the database's clock."""
 
     id: int
     job_id: str
@@ -47,6 +60,7 @@ class Row(NamedTuple):
     attempts: int
     error: str
     size: int  # of the job's JSON
+    small_job: str | None  # that JSON, up to `SMALL_JOB_SIZE`
     now: datetime
     databases: Sequence[str] = ()  # if the job follows several transactions: each database that has a row for it
 
@@ -59,6 +73,10 @@ class Table(Protocol):
     """
 
     name: str  # of the database
+
+    @property
+    def is_primary(self) -> bool:
+        """Whether the application sends its writes here. Any other database may be a replica, unless it has rows."""
 
     def now(self, offset: timedelta = timedelta()) -> Any:
         """Return an expression for the database's time plus an offset, as a value or for a condition."""
@@ -78,8 +96,8 @@ class Table(Protocol):
     def update(self, values: Mapping[str, Any], **where: Any) -> int:
         """Change the rows that match, and return their number."""
 
-    def delete(self, **where: Any) -> int:
-        """Delete the rows that match, and return their number."""
+    def delete(self, *, is_durable: bool = True, **where: Any) -> int:
+        """Delete the rows that match, and return their number. Unless it ``is_durable``, a crash may undo this."""
 
     def read_queue_id(self, backend: str, profile: str) -> str | None:
         """Return the ID of the queue that is recorded for a profile."""
@@ -92,6 +110,7 @@ class Store(Protocol):
     """An application's databases."""
 
     log: SafeLogger
+    needs_tables: bool  # whether a worker reports that they are missing
 
     def run[T](self, work: Callable[[Sequence[Table]], T]) -> T:
         """Call a function with the tables, on connections that are closed afterwards. Needs a thread of its own."""
@@ -109,11 +128,11 @@ def by_primary_key(is_mysql: bool, execute: Callable[[str], object], where: Mapp
     if not (is_mysql and len(where.get("id__in", ())) > 1):
         yield
         return
-    execute("SET sql_safe_updates = 1")
+    execute("SET @shampoo_safe_updates = @@sql_safe_updates, sql_safe_updates = 1")
     try:
         yield
     finally:
-        execute("SET sql_safe_updates = DEFAULT")
+        execute("SET sql_safe_updates = @shampoo_safe_updates")
 
 
 def read_page(table: Table, last_id: int, **where: Any) -> list[Row]:
@@ -146,7 +165,7 @@ def list_rows(tables: Sequence[Table]) -> Iterator[dict[str, Any]]:
 
 def discard(tables: Sequence[Table], job_id: str) -> bool:
     """Delete a job's rows, and return whether it had any."""
-    return sum(table.delete(job_id=job_id) for table in tables) > 0
+    return sum(table.delete(job_id=job_id) for table in tables if table.read(1, job_id=job_id)) > 0
 
 
 def to_ascii(text: str) -> str:

@@ -1,17 +1,19 @@
 """The database of `App(outbox=engine)`."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.util import greenlet_spawn
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.outbox.table import Table
+from shampoo_queue.outbox.table import FIND_SCHEMA, Table
 from shampoo_queue.sqlalchemy.tables import CLOCKS, SqlTable
 from shampoo_queue.util.safe_logger import SafeLogger
+
+# What names a server or its database in the query of a URL, where it overrides the URL's other parts.
+ADDRESS_PARAMETERS = ("host", "hostaddr", "port", "unix_socket", "unix_sock", "service", "dbname", "database")
 
 
 class SqlStore:
@@ -22,6 +24,7 @@ class SqlStore:
     """
 
     log = SafeLogger("shampoo_queue")
+    needs_tables = True
 
     def __init__(self, engine: Any) -> None:
         self.engine = getattr(engine, "sync_engine", engine)
@@ -29,31 +32,36 @@ class SqlStore:
             raise ConfigurationError(f"outbox must be an Engine or an AsyncEngine, not {type(engine).__name__}")
         if self.engine.dialect.name not in CLOCKS:
             raise ConfigurationError(f"outbox needs PostgreSQL, MySQL, MariaDB or SQLite, not {engine.dialect.name}")
-
-    @property
-    def schema(self) -> str | None:
-        """Where a new connection of the engine has its tables. The engine must have connected before."""
-        translated: str | None = (self.engine.get_execution_options().get("schema_translate_map") or {}).get(None)
-        if self.engine.dialect.name == "sqlite":
-            return translated
-        return translated or self.engine.dialect.default_schema_name
+        self.schema: str | None = None  # where the tables were last found
+        self.has_tables = False  # whether a session has found them
 
     def is_same_database(self, bind: sa.Engine | sa.Connection) -> bool:
         """Return whether an engine reaches this database, perhaps with another driver or user."""
-        engines = (bind.engine, self.engine)
         if bind.engine.pool is self.engine.pool:
             return True
-        first, second = ((each.dialect.name, each.url.host, each.url.port, each.url.database) for each in engines)
-        return first == second and self.engine.url.database not in (None, "", ":memory:")
+        return _locate(bind.engine) == _locate(self.engine) and self.engine.url.database not in (None, "", ":memory:")
 
-    @contextmanager
-    def open(self, engine: sa.Engine) -> Iterator[SqlTable]:
-        """Yield the table on a connection of its own."""
-        with engine.connect() as connection:
-            # At a stricter level, a sender would miss new rows, fail beside another, or lock the gaps between rows.
-            if engine.dialect.name != "sqlite":
-                connection.execution_options(isolation_level="AUTOCOMMIT")
-            yield SqlTable(connection, self.schema)
+    def find_schema(self, connection: sa.Connection, *, is_new: bool = False) -> bool:
+        """Set `schema` to where a new connection finds the tables. Return False if only a new one can tell.
+
+        A session's own connection can nearly always tell. Behind a full pooler, it would wait for a new one in vain.
+        """
+        dialect = self.engine.dialect
+        if not (is_new or connection.engine.pool is self.engine.pool):
+            return False
+        if translated := (self.engine.get_execution_options().get("schema_translate_map") or {}).get(None):
+            self.schema = translated
+        elif dialect.name == "postgresql":
+            is_like_new, found, only = connection.exec_driver_sql(FIND_SCHEMA).one()
+            if only and only == dialect.default_schema_name:
+                self.schema = only
+            elif is_new or is_like_new:
+                self.schema = found or dialect.default_schema_name
+            else:
+                return False
+        elif dialect.name != "sqlite":
+            self.schema = dialect.default_schema_name
+        return True
 
     def run[T](self, work: Callable[[Sequence[Table]], T]) -> T:
         # Use a new pool. The application's connections may belong to its event loop, or still be in a tenant's schema.
@@ -61,8 +69,10 @@ class SqlStore:
 
         def run_and_close() -> T:
             try:
-                with self.open(engine) as table:
-                    return work([table])
+                with engine.connect() as connection:
+                    self.find_schema(connection, is_new=True)
+                    connection.commit()
+                    return work([SqlTable(connection, self.schema)])
             finally:
                 engine.dispose()
 
@@ -72,3 +82,10 @@ class SqlStore:
 
     def alert(self, problem: str) -> None:
         self.log.error("%s", problem)
+
+
+def _locate(engine: sa.Engine) -> dict[str, object]:
+    url = engine.url
+    address = {"dialect": engine.dialect.name, "host": url.host, "port": url.port, "database": url.database}
+    in_query = {name: url.query[name] for name in ADDRESS_PARAMETERS if name in url.query}
+    return {name: str(value) for name, value in (address | in_query).items() if value}

@@ -1,16 +1,17 @@
 """The outbox's tables, and the queries on them."""
 
 import operator
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import lru_cache
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 from sqlalchemy.exc import IntegrityError
 
-from shampoo_queue.outbox.table import MAX_NAME_LENGTH, PAGE_ROWS, Row, by_primary_key
+from shampoo_queue.outbox.table import MAX_NAME_LENGTH, PAGE_ROWS, SMALL_JOB_SIZE, WITHOUT_FLUSH, Row, by_primary_key
 from shampoo_queue.storage.protocol import split_chunks
 
 _MYSQL = ("mysql", "mariadb")
@@ -56,9 +57,16 @@ CLOCKS = {
     **dict.fromkeys(_MYSQL, "utc_timestamp(6) + interval {} second"),
     "sqlite": "strftime('%Y-%m-%d %H:%M:%f', 'now', '{} seconds')",
 }
+# Each server's default, for our own transactions only. At a stricter level, a sender would fail beside another one, or
+# wait for the rows of open transactions.
+_ISOLATION_LEVELS = {"postgresql": "READ COMMITTED", **dict.fromkeys(_MYSQL, "REPEATABLE READ")}
 _COLUMNS: dict[str, Any] = {**OUTBOX.c, "size": sa.func.length(OUTBOX.c.job)}
+_COLUMNS["small_job"] = sa.case((_COLUMNS["size"] <= SMALL_JOB_SIZE, OUTBOX.c.job))
+_SELECT_JOBS = sa.select(OUTBOX.c.id, OUTBOX.c.job)
+_DELETE = OUTBOX.delete()
+_DELETE_WITHOUT_FLUSH = _DELETE.where(sa.text(WITHOUT_FLUSH))
 _COMPARISONS: dict[str, Callable[[Any, Any], Any]] = {
-    "": operator.eq,
+    "eq": operator.eq,
     "gt": operator.gt,
     "lt": operator.lt,
     "lte": operator.le,
@@ -68,42 +76,45 @@ _COMPARISONS: dict[str, Callable[[Any, Any], Any]] = {
 
 
 class SqlTable:
-    """The `Table` in a schema, on one connection. It names the schema, because a session may be in a tenant's."""
+    """The `Table` in a schema, on a connection that it leaves as it was. A session may be in a tenant's schema."""
+
+    is_primary = True
 
     def __init__(self, connection: sa.Connection, schema: str | None) -> None:
         self.name = f"database {connection.engine.url.database}"
         self._connection = connection
+        self._dialect = connection.dialect.name
         self._schema = schema
 
     def now(self, offset: timedelta = timedelta()) -> Any:
-        return sa.literal_column(CLOCKS[self._connection.dialect.name].format(int(offset.total_seconds())), _TIME)
+        return _build_clock(self._dialect, int(offset.total_seconds()))
 
     def exists(self) -> bool:
-        return not self.list_missing()
+        with self._connection.begin():
+            return not self.list_missing()
 
     def list_missing(self) -> list[str]:
-        """Return the names of the tables that have not been created. This never aborts a transaction."""
+        """Return the names of the tables that have not been created. This never aborts the open transaction."""
         inspector = sa.inspect(self._connection)
         missing = [name for name in metadata.tables if not inspector.has_table(name, self._schema)]
         return [f"{self._schema}.{name}" if self._schema else name for name in missing]
 
     def read(self, count: int, **where: Any) -> list[Row]:
-        columns = [_COLUMNS[name] for name in Row._fields if name in _COLUMNS]
-        query = sa.select(*columns, self.now()).where(*_compare(where)).order_by(OUTBOX.c.id).limit(count)
-        return [Row(*row) for row in self._read(query)]
+        return [Row(*row) for row in self._read(*_restrict(_build_select(self.now(), count), where))]
 
     def read_jobs(self, **where: Any) -> dict[int, str]:
-        return dict(self._read(sa.select(OUTBOX.c.id, OUTBOX.c.job).where(*_compare(where))))
+        return dict(self._read(*_restrict(_SELECT_JOBS, where)))
 
     def add(self, columns: Sequence[Mapping[str, Any]]) -> None:
-        self.insert(columns)
-        self._connection.commit()
+        with self._transaction():
+            self.insert(columns)
 
     def update(self, values: Mapping[str, Any], **where: Any) -> int:
-        return self._write(OUTBOX.update().where(*_compare(where)).values(**values), **where)
+        return self._write(*_restrict(OUTBOX.update().values(**values), where))
 
-    def delete(self, **where: Any) -> int:
-        return self._write(OUTBOX.delete().where(*_compare(where)), **where)
+    def delete(self, *, is_durable: bool = True, **where: Any) -> int:
+        statement = _DELETE if is_durable or self._dialect != "postgresql" else _DELETE_WITHOUT_FLUSH
+        return self._write(*_restrict(statement, where))
 
     def read_queue_id(self, backend: str, profile: str) -> str | None:
         rows = self._read(sa.select(QUEUES.c.queue_id).filter_by(backend=backend, profile=profile))
@@ -112,35 +123,64 @@ class SqlTable:
     def record_queue_id(self, backend: str, profile: str, queue_id: str, *, replace: bool) -> None:
         with suppress(IntegrityError):
             self._write(QUEUES.insert().values(backend=backend, profile=profile, queue_id=queue_id))
-        self._connection.rollback()
         if replace:
             self._write(QUEUES.update().filter_by(backend=backend, profile=profile).values(queue_id=queue_id))
 
     def insert(self, columns: Sequence[Mapping[str, Any]]) -> None:
         """Write rows in the connection's open transaction."""
-        statement = OUTBOX.insert().values(created_at=self.now(), locked_until=self.now())
         for chunk in split_chunks(columns, lambda each: len(each["job"]), PAGE_ROWS):
-            self._execute(statement, chunk)
+            self._execute(_build_insert(self.now()), chunk)
+
+    @contextmanager
+    def _transaction(self) -> Iterator[None]:
+        """Run one statement. On SQLite, a longer transaction that has read can block writers, or fail to write."""
+        with self._connection.begin():
+            if level := _ISOLATION_LEVELS.get(self._dialect):
+                self._connection.exec_driver_sql(f"SET TRANSACTION ISOLATION LEVEL {level}")
+            yield
 
     def _execute(self, statement: sa.Executable, parameters: Any = None) -> Any:
         options = {"schema_translate_map": {None: self._schema}}
         return self._connection.execute(statement, parameters, execution_options=options)
 
-    def _read(self, query: sa.Executable) -> list[Any]:
-        rows = list(self._execute(query))
-        self._connection.commit()  # on SQLite, a transaction that has read can block writers, or fail to write
-        return rows
+    def _read(self, query: sa.Executable, parameters: Any = None) -> list[Any]:
+        with self._transaction():
+            return list(self._execute(query, parameters))
 
-    def _write(self, statement: sa.Executable, **where: Any) -> int:
-        with by_primary_key(self._connection.dialect.name in _MYSQL, self._connection.exec_driver_sql, where):
-            count: int = self._execute(statement).rowcount
-        self._connection.commit()
+    def _write(self, statement: sa.Executable, parameters: Any = None) -> int:
+        is_mysql = self._dialect in _MYSQL
+        with self._transaction(), by_primary_key(is_mysql, self._connection.exec_driver_sql, parameters or {}):
+            count: int = self._execute(statement, parameters).rowcount
         return count
 
 
-def _compare(where: Mapping[str, Any]) -> list[Any]:
-    conditions = []
-    for key, value in where.items():
+# Building a statement and its cache key costs SQLAlchemy more than running it, so each is built once.
+@lru_cache
+def _build_clock(dialect: str, seconds: int) -> Any:
+    return sa.literal_column(CLOCKS[dialect].format(seconds), _TIME)
+
+
+@lru_cache
+def _build_insert(now: Any) -> Any:
+    return OUTBOX.insert().values(created_at=now, locked_until=now)
+
+
+@lru_cache
+def _build_select(now: Any, count: int) -> Any:
+    columns = [_COLUMNS[name] for name in Row._fields if name in _COLUMNS]
+    return sa.select(*columns, now).order_by(OUTBOX.c.id).limit(count)
+
+
+def _restrict(statement: Any, where: Mapping[str, Any]) -> tuple[Any, dict[str, Any]]:
+    """Return a statement with the conditions, and its parameters. A suffix keeps their names from being a column's."""
+    where = {key if "__" in key else f"{key}__eq": value for key, value in where.items()}
+    shape = tuple((key, value if isinstance(value, sa.ColumnElement) else None) for key, value in where.items())
+    return _build_where(statement, shape), {key: where[key] for key, clock in shape if clock is None}
+
+
+@lru_cache
+def _build_where(statement: Any, shape: tuple[tuple[str, Any], ...]) -> Any:
+    for key, clock in shape:
         name, _, suffix = key.partition("__")
-        conditions.append(_COMPARISONS[suffix](_COLUMNS[name], value))
-    return conditions
+        statement = statement.where(_COMPARISONS[suffix](_COLUMNS[name], sa.bindparam(key) if clock is None else clock))
+    return statement

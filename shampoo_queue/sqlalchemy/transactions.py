@@ -1,28 +1,20 @@
-"""Let jobs follow the transaction of a session."""
+"""Write jobs in the transaction of a session."""
 
-import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from itertools import groupby
-from operator import attrgetter
 from typing import Any
-from weakref import WeakSet, ref
 
 import sqlalchemy as sa
-from sqlalchemy import event
 from sqlalchemy.exc import UnboundExecutionError
-from sqlalchemy.orm import Session, SessionTransaction, scoped_session
-from sqlalchemy.util import await_, greenlet_spawn
+from sqlalchemy.orm import Session, scoped_session
+from sqlalchemy.util import greenlet_spawn
 
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
-from shampoo_queue.outbox.outbox import Outbox
-from shampoo_queue.outbox.sender import Offload, call_here
+from shampoo_queue.outbox.outbox import CREATE_TABLES, Outbox
 from shampoo_queue.outbox.shipment import Shipment
+from shampoo_queue.sqlalchemy.endings import choose_offload, follow_session
 from shampoo_queue.sqlalchemy.store import SqlStore
 from shampoo_queue.sqlalchemy.tables import OUTBOX, SqlTable
-
-_checked_stores: WeakSet[SqlStore] = WeakSet()  # those whose tables are known to exist
 
 
 class SessionAdapter:
@@ -63,27 +55,23 @@ class SessionAdapter:
             connection = self._save(shipment.outbox, shipment)
         elif not session.in_transaction():
             session.begin()
-        if _Waiting not in session.info:
-            session.info[_Waiting] = _Waiting(session)
-        session.info[_Waiting].add(shipment, session.get_nested_transaction() or session.get_transaction(), connection)
+        follow_session(session, shipment, connection)
 
     def _save(self, outbox: Outbox, shipment: Shipment) -> sa.Connection:
         store = self._store
         connection = self._session.connection(bind_arguments={"bind": self._find_bind()})
-        offload = _choose_offload(connection)
-        # SQLite's driver also has autocommit on if the application sends BEGIN itself.
-        has_begun = getattr(connection.connection.driver_connection, "in_transaction", False)
-        if has_begun is not True and connection.dialect.detect_autocommit_setting(connection.connection):
-            raise InvalidArgument("the session has the isolation level AUTOCOMMIT, and so no transaction to follow")
-        if store not in _checked_stores:
-            if connection.dialect is not store.engine.dialect:
-                offload(partial(outbox.run, len))  # so that the app's engine learns its schema
+        offload = choose_offload(connection)
+        if _has_autocommit(connection):
+            raise InvalidArgument(
+                "the session has no transaction to follow: give it a connection without the isolation level "
+                "AUTOCOMMIT or SQLite's autocommit=True, or leave out session to send the job at once"
+            )
+        if not store.has_tables:
+            if not store.find_schema(connection):
+                offload(partial(outbox.run, len))  # which finds it on a new connection
             if missing := SqlTable(connection, store.schema).list_missing():
-                raise ConfigurationError(
-                    f"the database has no table {' and no '.join(missing)}: create the tables of "
-                    "shampoo_queue.sqlalchemy.metadata, with create_all or a migration"
-                )
-            _checked_stores.add(store)
+                raise ConfigurationError(f"the database has no table {' and no '.join(missing)}: {CREATE_TABLES}")
+            store.has_tables = True
         SqlTable(connection, store.schema).insert(outbox.build_rows(shipment.jobs, offload))
         shipment.note_saved()
         return connection
@@ -101,80 +89,12 @@ class SessionAdapter:
         )
 
 
-class _Waiting:
-    """The shipments of one session, by the transaction or savepoint that they depend on.
-
-    It holds no strong reference to the session, so that an abandoned session still returns its connection.
-    """
-
-    def __init__(self, session: Session) -> None:
-        self._shipments: dict[int, list[Shipment]] = {}
-        self._engines: dict[Outbox, tuple[sa.Engine, ref[sa.Connection]]] = {}
-        self._is_committed = False
-        event.listen(session, "after_commit", self._note_commit)
-        event.listen(session, "after_transaction_end", self._end)
-
-    def add(self, shipment: Shipment, transaction: SessionTransaction, connection: sa.Connection | None) -> None:
-        self._shipments.setdefault(id(transaction), []).append(shipment)
-        if shipment.outbox and connection:
-            self._engines[shipment.outbox] = connection.engine, ref(connection)
-        alive = ref(self)
-        shipment.note_open(id(self), lambda: alive() is not None)
-
-    def _note_commit(self, _session: Session) -> None:
-        self._is_committed = True  # of the transaction or savepoint that ends next
-
-    def _end(self, _session: Session, transaction: SessionTransaction) -> None:
-        if transaction.parent and not transaction.nested:  # a flush
-            return
-        is_committed, self._is_committed = self._is_committed, False
-        shipments = self._shipments.pop(id(transaction), [])
-        parent = transaction.parent
-        if parent and is_committed:
-            while parent.parent and not parent.nested:
-                parent = parent.parent
-            self._shipments.setdefault(id(parent), []).extend(shipments)
-            return
-        for shipment in shipments:
-            shipment.note_ended(is_committed=is_committed)
-        if is_committed:
-            for outbox, group in groupby(shipments, attrgetter("outbox")):
-                self._send(outbox, list(group))
-
-    def _send(self, outbox: Outbox | None, shipments: list[Shipment]) -> None:
-        """Send committed jobs. The session has returned its connection, so this works with a pool of one."""
-        if outbox is None:
-            for shipment in shipments:
-                shipment.create_unsaved(SqlStore.log)
-            return
-        engine, find_connection = self._engines[outbox]
-        if (connection := find_connection()) and (outer := connection.get_transaction()):
-            # The session has only joined this transaction, which may still roll back.
-            for shipment in shipments:
-                shipment.note_unknown(is_open=partial(_is_active, ref(outer)))
-            outbox.sweeper.wake()
-            return
-        assert isinstance(outbox.store, SqlStore)
-        job_ids = [job_id for shipment in shipments for job_id in shipment.job_ids]
-        try:
-            with outbox.store.open(engine) as table:
-                is_sent = outbox.send_committed([table], job_ids, _choose_offload(engine))
-        except Exception as error:
-            outbox.leave(error)
-            return
-        if is_sent:
-            for shipment in shipments:
-                shipment.note_sent()
-
-
-def _is_active(find_transaction: ref[sa.RootTransaction]) -> bool:
-    transaction = find_transaction()
-    return transaction is not None and transaction.is_active
-
-
-def _choose_offload(bind: sa.Engine | sa.Connection) -> Offload:
-    return _call_in_thread if bind.dialect.is_async else call_here
-
-
-def _call_in_thread(function: Callable[[], Any]) -> Any:
-    return await_(asyncio.to_thread(function))
+def _has_autocommit(connection: sa.Connection) -> bool:
+    if connection.dialect.name == "sqlite":
+        driver: Any = connection.connection.driver_connection
+        with suppress(connection.dialect.loaded_dbapi.ProgrammingError):  # only its own thread may ask
+            if getattr(getattr(driver, "_conn", driver), "autocommit", None) is True:  # aiosqlite wraps the connection
+                return True
+        if driver.in_transaction:  # an application that sends BEGIN itself has turned the driver's own off
+            return False
+    return connection.dialect.detect_autocommit_setting(connection.connection)

@@ -7,38 +7,19 @@ from contextlib import ExitStack, closing
 from functools import cache
 from typing import Any
 
-import django
 import pytest
-from django.conf import settings
-from django.core.management import call_command
-from django.db import connections
-from django.utils.functional import empty
 
 from shampoo_queue.django import backend
-from tests.django.helpers import ALIASES, Site, backends
-from tests.support.databases import ROLE, VENDORS, run_databases
+from tests.django.helpers import ALIASES, Site, configure_django, describe_database, use_databases
+from tests.support.databases import VENDORS, run_databases
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
-from tests.support.servers import HOST
 
 
 @pytest.fixture(scope="module")
 def _django() -> Iterator[None]:
-    settings.configure(
-        DATABASES={
-            alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"} for alias in ("default", "other")
-        },
-        INSTALLED_APPS=["shampoo_queue.django", "tests.django.shop"],
-        LOGGING_CONFIG=None,
-        SECRET_KEY="test",
-        TASKS=backends(),
-    )
-    django.setup()
-    for alias in settings.DATABASES:
-        call_command("migrate", database=alias, verbosity=0)
-    yield
-    django.db.connections.close_all()
-    settings._wrapped = empty
+    with configure_django():
+        yield
 
 
 @pytest.fixture
@@ -77,29 +58,16 @@ def database_settings(
 ) -> Iterator[dict[str, Any]]:
     if request.param == "sqlite":
         folder = tmp_path_factory.mktemp("databases")
-        options = {"transaction_mode": "IMMEDIATE", "timeout": 20, "init_command": "PRAGMA synchronous = OFF"}
-        yield {alias: {"NAME": str(folder / alias), "OPTIONS": options} for alias in ALIASES}
+        yield {alias: describe_database("sqlite", str(folder / alias)) for alias in ALIASES}
         return
     with run_databases(request.param, *ALIASES) as port:
-        engine = "postgresql" if request.param == "postgresql" else "mysql"
-        server = {"ENGINE": f"django.db.backends.{engine}", "HOST": HOST, "PORT": port, "USER": ROLE}
-        yield {alias: server | {"NAME": alias} for alias in ALIASES}
+        yield {alias: describe_database(request.param, alias, port) for alias in ALIASES}
 
 
 @pytest.fixture
 def databases(site: Site, database_settings: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Replace the in-memory databases, which other threads and processes cannot see."""
     monkeypatch.setattr("shampoo_queue.outbox.sweeper.POLL_SECONDS", 0.02)
-    originals = {alias: connections[alias] for alias in ALIASES}
-    for alias in ALIASES:
-        monkeypatch.setitem(connections.settings, alias, connections.settings[alias] | database_settings[alias])
-        del connections[alias]
-        call_command("migrate", database=alias, verbosity=0)
-    yield
-    site.stop_sweeping()
-    for alias, original in originals.items():
-        for model in django.apps.apps.get_app_config("shampoo").get_models():
-            if model._meta.db_table in connections[alias].introspection.table_names():
-                model.objects.using(alias).all().delete()
-        connections[alias].close()
-        connections[alias] = original
+    with use_databases(database_settings):
+        yield
+        site.stop_sweeping()

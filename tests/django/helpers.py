@@ -5,16 +5,22 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from importlib import import_module
 from typing import Any
+from unittest.mock import patch
 
+import django
+from django.conf import settings
 from django.core.management import call_command
-from django.db import transaction
+from django.db import connections, transaction
 from django.test import override_settings
+from django.utils.functional import empty
 
 from shampoo_queue import Client
 from shampoo_queue.django.backend import _shared_outbox
 from shampoo_queue.outbox.outbox import Outbox
 from tests.support.cli import restore_process_state
+from tests.support.databases import ROLE
 from tests.support.queue import Queue
+from tests.support.servers import HOST
 
 ALIASES = ("default", "other")
 BACKEND = "shampoo_queue.django.ShampooBackend"
@@ -27,6 +33,53 @@ def backends(queues: tuple[str, ...] = ("default", "mail"), **options: Any) -> d
     """Return a value for TASKS, with two backends of ours and one of Django's."""
     ours = {"BACKEND": BACKEND, "QUEUES": queues, "OPTIONS": options}
     return {"default": ours, "second": ours, "immediate": IMMEDIATE}
+
+
+@contextmanager
+def configure_django() -> Iterator[None]:
+    """Set up the project, with databases in memory."""
+    settings.configure(
+        DATABASES={alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"} for alias in ALIASES},
+        INSTALLED_APPS=["shampoo_queue.django", "tests.django.shop"],
+        LOGGING_CONFIG=None,
+        SECRET_KEY="test",
+        TASKS=backends(),
+    )
+    django.setup()
+    for alias in ALIASES:
+        call_command("migrate", database=alias, verbosity=0)
+        call_command("flush", database=alias, interactive=False, verbosity=0)  # they outlast the settings
+    yield
+    connections.close_all()
+    settings._wrapped = empty
+
+
+def describe_database(vendor: str, name: str, port: int | None = None) -> dict[str, Any]:
+    """Return an entry of DATABASES."""
+    if vendor == "sqlite":
+        options = {"transaction_mode": "IMMEDIATE", "timeout": 20, "init_command": "PRAGMA synchronous = OFF"}
+        return {"NAME": name, "OPTIONS": options}
+    engine = "postgresql" if vendor == "postgresql" else "mysql"
+    return {"ENGINE": f"django.db.backends.{engine}", "HOST": HOST, "PORT": port, "USER": ROLE, "NAME": name}
+
+
+@contextmanager
+def use_databases(databases: dict[str, Any]) -> Iterator[None]:
+    """Replace some of the databases with migrated ones, and empty those afterwards."""
+    originals = {alias: connections[alias] for alias in databases}
+    replaced = {alias: connections.settings[alias] | database for alias, database in databases.items()}
+    with patch.dict(connections.settings, replaced):
+        for alias in databases:
+            del connections[alias]
+            call_command("migrate", database=alias, verbosity=0)
+            connections[alias].close()
+        yield
+        for alias, original in originals.items():
+            for model in django.apps.apps.get_app_config("shampoo").get_models():
+                if model._meta.db_table in connections[alias].introspection.table_names():
+                    model.objects.using(alias).all().delete()
+            connections[alias].close()
+            connections[alias] = original
 
 
 def _fail() -> None:

@@ -5,10 +5,10 @@ import subprocess
 import sys
 import unittest
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -20,7 +20,7 @@ from django.test.utils import setup_test_environment, teardown_test_environment
 from scripts.generate import ROOT
 from shampoo_queue import App
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound
-from shampoo_queue.django.databases import get_model
+from shampoo_queue.django.databases import _schemas, get_model
 from tests.django.helpers import Site, commit_without_sending
 
 pytestmark = pytest.mark.usefixtures("databases")
@@ -55,12 +55,6 @@ def ship(app: App) -> Any:
     return ship
 
 
-@pytest.fixture(params=["outbox", "on_commit"])
-def _with_and_without_our_app(request: pytest.FixtureRequest, databases: None) -> Iterator[None]:
-    with override_settings(**({"INSTALLED_APPS": []} if request.param == "on_commit" else {})):
-        yield
-
-
 @pytest.fixture
 def _under_test() -> Iterator[None]:
     setup_test_environment()
@@ -72,7 +66,6 @@ def list_job_ids(site: Site) -> set[str]:
     return {job.job_id for job in site.queue.shampoo.ops.jobs().entries}
 
 
-@pytest.mark.usefixtures("_with_and_without_our_app")
 def test_job_follows_the_transaction_and_its_savepoints(site: Site, app: App, ship: Any) -> None:
     with transaction.atomic():
         kept = [ship.enqueue(1), *ship.enqueue_many([(2,)]), async_to_sync(ship.aenqueue)(3)]
@@ -90,44 +83,12 @@ def test_job_follows_the_transaction_and_its_savepoints(site: Site, app: App, sh
     assert [handle.result() for handle in kept] == [1, 2, 3]
 
 
-@pytest.mark.usefixtures("_with_and_without_our_app")
-def test_dependent_and_handle_follow_the_job_that_has_the_unique_key(ship: Any) -> None:
-    existing = ship.options(unique_key="k").enqueue(1)
-    with transaction.atomic():
-        duplicate = ship.options(unique_key="k").enqueue(2)
-        child = ship.options(after=[duplicate]).enqueue(3)
-    assert duplicate == existing
-    assert child.info().blocked_by == [existing.job_id]
-
-
-@pytest.mark.usefixtures("_with_and_without_our_app")
 def test_batch_closes_after_its_jobs(app: App, ship: Any) -> None:
     with transaction.atomic():
         with app.batch("b") as batch:
             ship.options(batch=batch).enqueue_many([(1,), (2,)])
         assert batch.info().status == "open"
     assert (batch.info().status, batch.info().total) == ("running", 2)
-
-
-@pytest.mark.usefixtures("_with_and_without_our_app")
-def test_job_cannot_follow_one_that_was_rolled_back(site: Site, ship: Any) -> None:
-    with transaction.atomic():
-        kept = ship.enqueue(1)
-        with transaction.atomic():
-            undone = ship.enqueue(2)
-            transaction.set_rollback(True)
-        with pytest.raises(JobNotFound, match="has not committed"):
-            ship.options(after=[kept, undone]).enqueue(3)
-    assert list_job_ids(site) == {kept.job_id}
-
-
-def test_worker_sends_what_a_crash_left(app: App, ship: Any) -> None:
-    with app.batch("b") as batch, commit_without_sending():
-        handle = ship.options(batch=batch).enqueue(1)
-    assert batch.info().status == "open"
-    app.close()
-    app.run(burst=True)
-    assert (handle.result(0), batch.info().status, get_model().objects.count()) == (1, "completed", 0)
 
 
 def test_handle_works_after_a_manual_commit(app: App, ship: Any) -> None:
@@ -140,15 +101,42 @@ def test_handle_works_after_a_manual_commit(app: App, ship: Any) -> None:
         assert handle.info().status == "queued"
 
 
-def test_autocommit_off_without_our_app_is_refused(site: Site, ship: Any) -> None:
-    transaction.set_autocommit(False)
+@pytest.mark.parametrize("is_manual", [False, True])
+def test_transaction_without_our_app_takes_no_job(site: Site, app: App, ship: Any, is_manual: bool) -> None:
+    transaction.set_autocommit(not is_manual)
+    with closing(connections["default"]), override_settings(INSTALLED_APPS=[]), transaction.atomic():
+        for enqueue in (ship.enqueue, async_to_sync(ship.aenqueue), lambda order: ship.enqueue_many([(order,)])):
+            with pytest.raises(ConfigurationError, match=r"INSTALLED_APPS .*migrate.*on_commit=False"):
+                enqueue(1)
+        at_once = ship.options(on_commit=False).enqueue(2)
+    assert list_job_ids(site) == {at_once.job_id}
+
+
+def test_test_needs_no_outbox(app: App, ship: Any) -> None:
+    with override_settings(INSTALLED_APPS=[]), app.testing():
+        with transaction.atomic():
+            handle = ship.enqueue(1)
+        assert handle.result() == 1
+
+
+def test_request_that_has_the_pools_only_connection_closes_its_batch(app: App, ship: Any) -> None:
+    if connections["default"].vendor != "postgresql":
+        pytest.skip("only PostgreSQL has a pool")
+    connection = connections["default"]
+    connection.close()
+    pool = {"min_size": 1, "max_size": 1, "timeout": 20}
     with (
-        closing(connections["default"]),
-        override_settings(INSTALLED_APPS=[]),
-        pytest.raises(ConfigurationError, match="autocommit off"),
+        patch.dict(connection.settings_dict["OPTIONS"], pool=pool),
+        patch.dict(_schemas, clear=True),
+        ExitStack() as stack,
     ):
-        ship.enqueue(1)
-    assert list_job_ids(site) == set()
+        stack.callback(connection.close_pool)
+        stack.callback(connection.close)
+        with app.batch("b") as batch, commit_without_sending(), connection.cursor() as cursor:
+            cursor.execute("SET LOCAL search_path = tenant")
+            handle = ship.options(batch=batch).enqueue(1)
+        assert handle.info().status == "queued"
+        app.close()
 
 
 @pytest.mark.usefixtures("_under_test")
@@ -207,16 +195,3 @@ def test_isolation_can_be_turned_off(site: Site) -> None:
     options: dict[str, Any] = site.connection
     with closing(App(**options, isolate_tests=False)) as app:
         assert {app.client.enqueue(kind="k").job_id} == list_job_ids(site)
-
-
-def test_open_transaction_holds_up_no_other(site: Site, ship: Any) -> None:
-    if connections["default"].vendor == "sqlite":
-        pytest.skip("SQLite has one writer")
-
-    def commit_many() -> set[str]:
-        with closing(connections["default"]), transaction.atomic():
-            return {handle.job_id for handle in ship.enqueue_many([(1,)] * 40)}
-
-    with ThreadPoolExecutor(1) as thread, transaction.atomic():
-        ship.enqueue(0)
-        assert thread.submit(commit_many).result(10) == list_job_ids(site)

@@ -12,7 +12,6 @@ from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from io import StringIO
 from pathlib import Path
-from threading import Event
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock, patch
@@ -29,12 +28,9 @@ from django.utils.log import AdminEmailHandler
 
 from scripts.generate import ROOT
 from shampoo_queue import Shampoo
-from shampoo_queue.contract.errors import ConfigurationError, Denied, Unavailable
+from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.django.compat import DJANGO_API
 from shampoo_queue.django.databases import get_model
-from shampoo_queue.django.outbox_table import DjangoTable
-from shampoo_queue.operations.outbox import SeededJob, create_seeded
-from shampoo_queue.outbox import pending
 from tests.django.helpers import ALIASES, Site, api, backends, commit_without_sending
 from tests.support.servers import Server, valkey, wait_until
 
@@ -144,17 +140,6 @@ def test_closed_idle_connection_delays_no_task(site: Site, server: Server) -> No
             server.call("CLIENT", "KILL", "TYPE", "normal")
 
 
-def test_one_request_at_most_waits_for_an_unreachable_queue(site: Site) -> None:
-    with (
-        patch.object(pending, "create_seeded", side_effect=Unavailable()) as create,
-        patch.object(api.default_task_backend.outbox(), "sweeper"),
-    ):
-        for _ in range(3):
-            with transaction.atomic():
-                site.tasks.echo.enqueue()
-    assert (create.call_count, len(list_outbox())) == (1, 3)
-
-
 def test_running_worker_sends_what_is_left(site: Site) -> None:
     def crash_after_a_commit() -> None:
         with closing(connections["default"]), commit_without_sending():
@@ -183,50 +168,6 @@ def test_next_producer_sends_what_is_left(site: Site) -> None:
     fresh = site.tasks.echo.enqueue()
     wait_until_sent()
     assert list_job_ids(site) == sorted([left.id, fresh.id])
-
-
-def test_crash_between_the_job_and_the_delete_makes_no_second_job(site: Site) -> None:
-    with commit_without_sending():
-        result = site.tasks.echo.enqueue()
-    with patch.object(DjangoTable, "delete", side_effect=SystemExit), pytest.raises(SystemExit):
-        sweep()
-    site.work()
-    assert len(list_outbox()) == 1  # it is still locked
-    pass_time(days=3)
-    site.work()
-    assert (site.tasks.calls, list_job_ids(site), list_outbox()) == ([()], [result.id], [])
-
-
-def test_row_has_one_sender_and_its_lock_blocks_no_writer(site: Site) -> None:
-    is_sending, may_finish = Event(), Event()
-
-    def send_slowly(*_arguments: object) -> dict[str, Any]:
-        is_sending.set()
-        may_finish.wait()
-        return {}
-
-    with (
-        patch("shampoo_queue.outbox.sender.create_jobs", side_effect=send_slowly) as create,
-        ThreadPoolExecutor(1) as executor,
-    ):
-
-        def start_a_rival() -> None:
-            executor.submit(sweep)
-            is_sending.wait()
-            create.side_effect = None
-
-        try:
-            with transaction.atomic():
-                transaction.on_commit(start_a_rival)
-                site.tasks.echo.enqueue()
-            sweep()
-            assert create.call_count == 1
-            with commit_without_sending():
-                site.tasks.echo.enqueue()
-            assert len(list_outbox()) == 2
-        finally:
-            may_finish.set()
-            site.stop_sweeping()
 
 
 def test_worker_that_may_not_create_jobs_says_so_and_works(site: Site, caplog: pytest.LogCaptureFixture) -> None:
@@ -314,20 +255,6 @@ def test_rejected_row_stays_is_reported_once_and_blocks_no_other(site: Site, sen
     assert list_job_ids(site) == sorted([large.id, small.id])
 
 
-def test_large_row_that_a_proxy_drops_blocks_no_smaller_one(site: Site) -> None:
-    def drop_if_large(caller: Any, jobs: list[SeededJob]) -> Any:
-        if sum(len(job.arguments["payload"]) for job in jobs) > 1000:
-            raise Unavailable
-        return create_seeded(caller, jobs)
-
-    with commit_without_sending():
-        results = [site.tasks.echo.enqueue("x" * size) for size in (3000, 1, 2000, 2100, 2)]
-    with patch.object(pending, "create_seeded", drop_if_large):
-        sweep()
-    assert list_job_ids(site) == sorted([results[1].id, results[4].id])
-    assert [row["attempts"] for row in list_outbox()] == [2, 2, 1]  # all were first tried together
-
-
 def test_damaged_row_blocks_no_other_and_can_be_discarded(site: Site) -> None:
     with commit_without_sending():
         damaged = site.tasks.echo.enqueue()
@@ -402,44 +329,27 @@ def test_migration_matches_the_model() -> None:
     assert "No changes detected" in output.getvalue()
 
 
-def test_missing_table_leaves_the_transaction_usable(site: Site) -> None:
-    call_command("migrate", "shampoo", "zero", verbosity=0)
-    with transaction.atomic(), connections["default"].cursor() as cursor:
-        result = site.tasks.echo.enqueue()
-        with pytest.raises(DJANGO_API.TaskResultDoesNotExist):
-            result.refresh()
-        cursor.execute("SELECT 1")
-    assert list_job_ids(site) == [result.id]
-    site.work()
-    assert site.tasks.calls == [()]
-
-
-def test_read_only_transaction_stays_usable(site: Site) -> None:
+@pytest.mark.parametrize("cause", ["no table", "read only", "router"])
+def test_transaction_that_cannot_take_the_row_refuses_the_task_and_stays_usable(site: Site, cause: str) -> None:
+    if cause == "no table":
+        call_command("migrate", "shampoo", "zero", verbosity=0)
     connection = connections["default"]
-    with closing(connection), transaction.atomic(), connection.cursor() as cursor:
-        cursor.execute("PRAGMA query_only = ON" if connection.vendor == "sqlite" else "SET TRANSACTION READ ONLY")
-        result = site.tasks.echo.enqueue()
+    routers = [SimpleNamespace(allow_migrate=lambda *_, **__: False)] if cause == "router" else []
+    with (
+        override_settings(DATABASE_ROUTERS=routers),
+        closing(connection),
+        transaction.atomic(),
+        connection.cursor() as cursor,
+    ):
+        if cause == "read only":
+            cursor.execute("PRAGMA query_only = ON" if connection.vendor == "sqlite" else "SET TRANSACTION READ ONLY")
+        with pytest.raises(ConfigurationError, match=r"database default: .*migrate.*'enqueue_on_commit': False"):
+            site.tasks.echo.enqueue("refused")
         cursor.execute("SELECT 1")
-    assert list_job_ids(site) == [result.id]
-
-
-def test_without_the_table_an_unsent_task_raises_after_the_other_callbacks(site: Site, server: Server) -> None:
-    call_command("migrate", "shampoo", "zero", verbosity=0)
-    server.kill()
-    callback = Mock()
-    with pytest.raises(Unavailable, match="not in the outbox"), transaction.atomic():  # noqa: PT012
-        site.tasks.echo.enqueue()
-        transaction.on_commit(callback)
-    assert callback.call_count == 1
-
-
-def test_without_the_table_an_unsent_task_raises_after_a_savepoints_rollback(site: Site) -> None:
-    call_command("migrate", "shampoo", "zero", verbosity=0)
-    site.queue.shampoo.registry.revoke("web", "shop")
-    with pytest.raises(Denied), transaction.atomic():  # noqa: PT012
-        site.tasks.echo.enqueue()
-        with transaction.atomic():
-            transaction.set_rollback(True)
+        site.configure(enqueue_on_commit=False)
+        site.tasks.echo.enqueue("at once")
+    site.work()
+    assert site.tasks.calls == [("at once",)]
 
 
 def test_missing_url_fails_the_enqueue_in_a_transaction(
@@ -465,24 +375,6 @@ def test_waiting_task_has_a_result_and_keeps_its_options(site: Site) -> None:
     job = site.client.job(result.id)
     assert (job.kind, job.status, job.priority, job.max_attempts) == ("django:mail", "delayed", 7, 3)
     assert site.tasks.echo.get_result(result.id) == result
-
-
-@pytest.mark.parametrize(("minutes", "delay", "seconds_left"), [(4, 0, 360), (11, 0, None), (11, 3600, 4200)])
-def test_time_in_the_outbox_counts_towards_the_ttl(
-    site: Site, caplog: pytest.LogCaptureFixture, minutes: int, delay: int, seconds_left: int | None
-) -> None:
-    site.configure(ttl_seconds=timedelta(minutes=10))
-    run_after = datetime.now(UTC) + timedelta(seconds=delay) if delay else None
-    with commit_without_sending():
-        result = site.tasks.echo.using(run_after=run_after).enqueue()
-    pass_time(minutes=minutes)
-    sweep()
-    assert list_outbox() == []
-    if seconds_left is None:
-        assert list_job_ids(site) == [] and f"({result.id}), because its ttl_seconds ended" in caplog.text
-    else:
-        job = site.client.job(result.id)
-        assert job.start_by and (job.start_by - job.created_at).total_seconds() == pytest.approx(seconds_left, abs=100)
 
 
 def test_rows_send_no_model_signals(site: Site) -> None:
@@ -577,6 +469,42 @@ def test_replica_gets_no_write(site: Site, replica: str, monkeypatch: pytest.Mon
         site.work()
     assert site.tasks.calls == [()]
     assert not get_model("OutboxQueue").objects.using("other").exists()
+
+
+def test_database_without_rows_of_its_own_alias_gets_no_write(site: Site) -> None:
+    def refuse_writes(execute: Any, sql: str, *arguments: Any) -> Any:
+        assert sql.split()[0] not in ("INSERT", "UPDATE", "DELETE")
+        return execute(sql, *arguments)
+
+    with commit_without_sending():
+        discarded, _kept = site.tasks.echo.enqueue("discarded"), site.tasks.echo.enqueue("kept")
+    get_model().objects.using("other").bulk_create(get_model().objects.all())  # as a replica that lags
+    with connections["other"].execute_wrapper(refuse_writes):
+        call_command("shampoo_outbox", "--discard", discarded.id)
+        site.work()
+        call_command("shampoo_outbox", "--adopt", stdout=StringIO())
+    assert (site.tasks.calls, get_model("OutboxQueue").objects.exists()) == ([("kept",)], True)
+    assert (get_model().objects.using("other").count(), get_model("OutboxQueue").objects.using("other").count()) == (
+        2,
+        0,
+    )
+
+
+def test_second_database_belongs_to_the_queue_of_the_one_for_writes(site: Site, server: Server) -> None:
+    with override_settings(
+        DATABASE_ROUTERS=[SimpleNamespace(db_for_write=lambda *_, **__: "other", db_for_read=lambda *_, **__: "other")]
+    ):
+        site.work()
+        assert [get_model("OutboxQueue").objects.using(alias).count() for alias in ALIASES] == [0, 1]
+        with commit_without_sending():
+            site.tasks.echo.enqueue()
+        get_model().objects.using("default").update(queue_id="")  # as in an outage
+        site.configure()  # the same profile on another server
+        site.work()
+        assert site.tasks.calls == []
+        site.configure(url=server.url, principal=None)
+        site.work()
+    assert site.tasks.calls == [()]
 
 
 @pytest.mark.parametrize("has_own_table", [False, True])

@@ -55,11 +55,12 @@ def run_postgres(role: str) -> Iterator[int]:
 
 
 @contextmanager
-def run_pgbouncer(server_port: int, role: str) -> Iterator[int]:
+def run_pgbouncer(server_port: int, role: str, *settings: str) -> Iterator[int]:
     """Yield the port of a PgBouncer that pools by transaction."""
     port = free_port()
     with tempfile.NamedTemporaryFile("w") as config:
         config.write(PGBOUNCER_CONFIG.format(host=HOST, server_port=server_port, port=port, role=role))
+        config.write("\n".join([*settings, ""]))
         config.flush()
         os.chmod(config.name, 0o644)
         with subprocess.Popen([require("pgbouncer"), config.name], user=USER) as bouncer:
