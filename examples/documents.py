@@ -1,8 +1,9 @@
-"""Count the words of documents for many tenants: split each into pages, process the pages, and combine the results.
+"""Count the words of documents for many tenants: one job splits each, waits for its pages, and asks for approval.
 
     shampoo work examples.documents:app
     python -m examples.documents sign-up acme
     python -m examples.documents upload acme README.md
+    python -m examples.documents approve JOB_ID
 
 All use the queue at SHAMPOO_URL, or by default the embedded server in your data directory.
 """
@@ -12,7 +13,7 @@ from dataclasses import dataclass
 from itertools import batched
 from pathlib import Path
 
-from shampoo_queue import App, ShampooError
+from shampoo_queue import App, Batch, ShampooError, current_job
 
 LINES_PER_PAGE = 40
 
@@ -26,13 +27,21 @@ class Page:
 
 
 @app.job
-def split(path: str) -> str:
-    """Enqueue a job for each page and one that combines them. Return the ID of that last job."""
+def process(path: str) -> str:
+    job = current_job()
+    batch = job.step("split", split, path)
+    job.wait(batch)  # holds no slot, and uses no attempt
+    summary = job.step("combine", combine, batch)
+    return summary if job.receive("approval") else "rejected"
+
+
+def split(path: str) -> Batch:
+    """Enqueue a job for each page."""
     lines = Path(path).read_text("utf-8").splitlines()
     pages = enumerate(map("\n".join, batched(lines, LINES_PER_PAGE, strict=False)), start=1)
-    with app.batch("document") as batch:
+    with app.batch("pages") as batch:
         count_words.options(batch=batch).enqueue_many(pages)
-        return combine.options(after=[batch]).enqueue(batch.batch_id).job_id
+    return batch
 
 
 @app.job
@@ -40,10 +49,9 @@ def count_words(number: int, text: str) -> Page:
     return Page(number, len(text.split()))
 
 
-@app.job
-def combine(batch_id: str) -> str:
+def combine(batch: Batch) -> str:
     pages = words = 0
-    for page in app.batch_handle(batch_id).results():
+    for page in batch.results():
         pages += 1
         words += page.words
     return f"words: {words:,}, pages: {pages:,}"
@@ -55,9 +63,15 @@ def sign_up(tenant: str) -> None:
 
 
 def upload(tenant: str, path: str) -> str:
-    """Process a document, and return its summary."""
-    splitting = split.options(project=tenant).enqueue(str(Path(path).resolve(strict=True)))
-    return combine.handle(splitting.result()).result()
+    """Start processing a document, and return its job's ID."""
+    return process.options(project=tenant).enqueue(str(Path(path).resolve(strict=True))).job_id
+
+
+def approve(job_id: str) -> str:
+    """Approve a document, and return its summary."""
+    handle = process.handle(job_id)
+    handle.send("approval", True)
+    return handle.result()
 
 
 def main(arguments: list[str]) -> None:
@@ -67,6 +81,8 @@ def main(arguments: list[str]) -> None:
             sign_up(tenant)
         case ["upload", tenant, path]:
             print(upload(tenant, path))
+        case ["approve", job_id]:
+            print(approve(job_id))
         case _:
             sys.exit(__doc__)
 

@@ -1,6 +1,7 @@
 -- Stores a value or a step's result of a job under a live lease (see values.lua).
 -- Flags:     allow-oom
--- Arguments: job ID; fence (see fences.lua); 'value' or 'step'; name; JSON
+-- Arguments: job ID; fence (see fences.lua); 'value' or 'step'; name; JSON; 'admitted' if the run has passed the
+--            check for memory in job_load.lua, before it did the step's work
 -- Reply:     effect (such as 'written')
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED, LIMIT_REACHED,
 --            QUOTA_EXCEEDED
@@ -11,7 +12,7 @@ local Idempotency = require('lib.idempotency')
 local Script = require('entry.script')
 local Values = require('engine.store.values')
 
-return Script.tool(function(ctx, job_id, fence, sort, name, text)
+return Script.tool(function(ctx, job_id, fence, sort, name, text, admitted)
   if ctx.replay then
     return { 'replayed' }
   end
@@ -28,7 +29,8 @@ return Script.tool(function(ctx, job_id, fence, sort, name, text)
   end
 
   local field = sort .. ':' .. name
-  problem = Values.store(ctx, job, field, text, 'job.saved', field)
+  problem = admitted ~= 'admitted' and Values.check_start(ctx, job)
+  problem = problem or Values.store(ctx, job, field, text, 'job.saved', field)
   if problem then
     return nil, problem
   end

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack, overload
 from uuid import UUID
 
+from shampoo_queue.app import step_handles
 from shampoo_queue.app.batches import Batch
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.definition import Definition
@@ -270,6 +271,7 @@ class App:
         if cron is not None:
             self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **options)
         self.jobs[job.kind] = job
+        step_handles.register(job)
         self.connection.result_decoders[job.kind] = job._codec.decode_result  # noqa: SLF001
         self._definitions[job.kind] = Definition(function)
         _warn_of_templates(function, options)
@@ -361,12 +363,16 @@ class App:
         warn_of_bad_annotations(self.jobs, kinds)
         return self.worker.only(kinds).run(self.queue, **options)
 
-    def testing(self) -> AbstractContextManager[InlineWorker]:
+    def testing(self, *, interrupt: bool = False) -> AbstractContextManager[InlineWorker]:
         """Switch to an empty in-memory queue for a `with` block. Needs the `memory` extra.
 
         Jobs run when you call `drain` on the block's value, or ask for a result. Delays take no time. While a job runs,
         any use of a real queue raises `ConfigurationError`.
         The startup hooks run before the first job, and the shutdown hooks at the end of the block.
+
+        Args:
+            interrupt: End a job's run once for each name, and run it again: after a step, a save or a wait, and before
+                a batch closes. Work outside steps is then repeated, as it is by a deploy.
 
         Examples:
             >>> with app.testing() as worker:
@@ -376,7 +382,7 @@ class App:
             ['completed']
             5
         """
-        return self.connection.use_memory(self.worker)
+        return self.connection.use_memory(self.worker, interrupt)
 
     def close(self) -> None:
         """Disconnect until the next use. This also happens at exit."""

@@ -27,6 +27,7 @@ from shampoo_queue.outbox.shipment import Shipment, State
 from shampoo_queue.outbox.table import Table, describe
 from shampoo_queue.util.clock import now
 from shampoo_queue.worker import Job
+from shampoo_queue.worker.resume.transactions import note_session
 
 MAX_REMEMBERED_BATCHES = 10_000  # as many as a project can have open
 POLL_SECONDS = 0.25
@@ -71,6 +72,8 @@ class BatchShipments:
         if fill:
             _list_keys_in_use(fill).append((shipment, keys))
         yield shipment
+        if options.session is not None:
+            note_session(shipment.writer_id, lambda: shipment.state is State.OPEN)
         batch_ids = {job.batch_id for job in jobs if job.batch_id}
         _note_for_own_batch(shipment, batch_ids)
         for batch_id in batch_ids:

@@ -163,7 +163,7 @@ class LazyConnection:
             _close(queue)
 
     @contextmanager
-    def use_memory(self, worker: Worker) -> Iterator[InlineWorker]:
+    def use_memory(self, worker: Worker, interrupt: bool) -> Iterator[InlineWorker]:
         """Implement `App.testing`. Of all settings, only the project applies."""
         name = uuid.uuid4().hex
         environment = Environment(project=Environment.read(**self.settings).project)
@@ -177,7 +177,7 @@ class LazyConnection:
             # weeks, and the jobs would otherwise be pruned.
             for setting in ("keep_jobs_seconds", "keep_failed_seconds"):
                 queue.ops.change_setting(setting, TESTING_RETENTION_SECONDS)
-            with closing(worker.inline(queue)) as self.inline:
+            with closing(worker.inline(queue, interrupt=interrupt)) as self.inline:
                 yield self.inline
         finally:
             self.close()

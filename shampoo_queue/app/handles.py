@@ -13,7 +13,9 @@ from shampoo_queue.contract.errors import JobAlreadyTerminal
 from shampoo_queue.contract.habits import explain_missing
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import is_number
+from shampoo_queue.operations.jobs.values import SEND_IN_TRANSACTION
 from shampoo_queue.operations.jobs.waiting import result_json
+from shampoo_queue.util.django_state import TransactionIsOpen, ais_in_transaction
 from shampoo_queue.worker.invoke import find_running_job
 
 log = logging.getLogger("shampoo_queue")
@@ -116,21 +118,24 @@ class JobHandle[R]:
         """Like `cancel`, for asyncio."""
         return await asyncio.to_thread(self.cancel, reason)
 
-    def send(self, name: str, value: Any = None) -> None:
+    def send(self, name: str, value: Any = None, *, on_commit: bool | None = None) -> None:
         """Send the job a message of plain JSON, which its `Job.receive` returns. It need not have started yet.
 
         Only the first message of a name counts. Sending an equal one again does nothing.
 
         Raises:
+            InvalidArgument: A Django transaction is open, which would not undo this, and `on_commit` is not False.
             MessageRefused: The job has another message of this name, or its wait for it has timed out.
             JobAlreadyTerminal: The job has ended.
             Denied: The caller may not cancel the job.
         """
-        self._connection.client.send(self.job_id, name, value)
+        self._connection.client.send(self.job_id, name, value, on_commit=on_commit)
 
-    async def asend(self, name: str, value: Any = None) -> None:
+    async def asend(self, name: str, value: Any = None, *, on_commit: bool | None = None) -> None:
         """Like `send`, for asyncio."""
-        await self._connection.async_client.send(self.job_id, name, value)
+        if on_commit is not False and await ais_in_transaction():
+            raise TransactionIsOpen(SEND_IN_TRANSACTION)
+        await self._connection.async_client.send(self.job_id, name, value, on_commit=False)
 
     if not TYPE_CHECKING:  # a type checker that saw `__getattr__` would accept any misspelled attribute
         __getattr__ = explain_missing(_HANDLE_HINTS)

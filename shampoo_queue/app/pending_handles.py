@@ -100,15 +100,15 @@ class PendingHandle[R](JobHandle[R]):
         with self._explaining() as handle:
             return handle.cancel(reason)
 
-    def send(self, name: str, value: Any = None) -> None:
+    def send(self, name: str, value: Any = None, *, on_commit: bool | None = None) -> None:
         self.flush()
         with self._explaining() as handle:
-            handle.send(name, value)
+            handle.send(name, value, on_commit=on_commit)
 
-    async def asend(self, name: str, value: Any = None) -> None:
+    async def asend(self, name: str, value: Any = None, *, on_commit: bool | None = None) -> None:
         await self.aflush()
         with self._explaining() as handle:
-            await handle.asend(name, value)
+            await handle.asend(name, value, on_commit=on_commit)
 
     def flush(self) -> None:
         """Send the job if it is still in the outbox. Raises `JobNotFound` if it stays there."""

@@ -63,6 +63,7 @@ class InlineWorker:
         projects: tuple[str, ...] | None,
         schedules: Iterable[dict[str, Any]],
         elsewhere: Collection[str],
+        interrupt: bool,
     ) -> None:
         self._queue = queue
         self._client = queue.client()
@@ -71,6 +72,7 @@ class InlineWorker:
         self._projects = projects
         self._schedules = schedules
         self._elsewhere = elsewhere  # the kinds whose jobs are left for the test to claim
+        self._passed: set[tuple[str, ...]] | None = set() if interrupt else None  # see `InlineLeaseHandle`
         self._problems: set[str] = set()  # those of the schedules in the latest pass, which are already logged
         self._loops = Loops(hooks)
         self._skipped_ms = 0
@@ -78,7 +80,7 @@ class InlineWorker:
         self._changed = threading.Condition()
         self._running: dict[str, JobClaimResult] = {}
         self._waiting: set[str] = set()  # the running jobs that wait for the result of another
-        self._receivers: dict[str, bool] = {}  # the jobs that wait for a message, and whether each has a timeout
+        self._receivers: dict[str, bool] = {}  # the jobs that may be in a wait, and whether each has a timeout
         self._kinds_due_ms: dict[str, float] = {}  # when each `Defer.kind_delay_seconds` ends, by the queue's clock
 
     def drain(self, seconds: float = inf, *, until: str | None = None) -> list[JobInfo]:
@@ -231,13 +233,13 @@ class InlineWorker:
         return any(self._queue.ops.jobs(kind=kind, status=status, limit=1).entries for kind in self._elsewhere)
 
     def _find_end_of_wait(self, lets_time_out: bool) -> float:
-        """Return the earliest end of a wait for a message that the clock must not reach, so the test can send it."""
+        """Return the earliest end of a wait that the clock must not reach, so that the test can end it."""
         kept = [job_id for job_id, has_timeout in self._receivers.items() if not (has_timeout and lets_time_out)]
         due_ms = inf
         for job_id in kept:
             with suppress(JobNotFound):
                 job = self._client.job(job_id)
-                if job.waiting_for:
+                if job.waiting_for or job.waiting_for_batch:
                     due_at = job.due_at or job.changed_at + timedelta(seconds=limit("delay"))
                     due_ms = min(due_ms, round(due_at.timestamp() * 1000))
                     continue
@@ -250,7 +252,7 @@ class InlineWorker:
     def _run(self, claim: JobClaimResult, run_coroutine: RunCoroutine) -> None:
         _running_job_id.set(claim.job_id)
         handler = self._handlers[claim.kind]
-        lease_handle = InlineLeaseHandle(self._client, claim, handler)
+        lease_handle = InlineLeaseHandle(self._client, claim, handler, self._passed)
         job = Job.from_claim(claim, self._queue.profile, lease_handle, is_several(self._projects), self._queue.url)
         try:
             for hook in self._hooks.on_claim:

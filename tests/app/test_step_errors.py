@@ -1,7 +1,7 @@
 """The rules for the errors and the names of steps, as a user's own tests see them."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -54,6 +54,17 @@ def open_batch(app: App) -> None:
         pass
 
 
+def take_turns(*functions: Callable[[], Any]) -> list[Awaitable[Any]]:
+    """Return steps of which each begins when the one before it has ended."""
+    lock = asyncio.Lock()
+
+    async def call(number: int) -> Any:
+        async with lock:
+            return await current_job().astep(f"tool {number}", functions[number])
+
+    return [call(number) for number in range(len(functions))]
+
+
 @pytest.mark.parametrize(
     "go_on",
     [
@@ -78,7 +89,9 @@ def test_nothing_else_begins_after_an_error(app: App, go_on: Callable[[Job, App,
 
     job = run(app, work, "approval")
     assert (job.status, job.errors[0].type, flaky.calls, reached) == ("failed", "OSError", 1, [])
-    assert job.reason.startswith("OSError: down; the job cannot go past the step 'ask'") and CURE in job.reason
+    assert str(job.reason).startswith("OSError: down; the job cannot go past the step 'ask'") and CURE in str(
+        job.reason
+    )
 
 
 def test_blocked_run_is_retried_like_its_error(app: App) -> None:
@@ -103,7 +116,7 @@ def test_reason_has_the_cure_for_any_error(app: App, error: BaseException) -> No
         await current_job().astep("next", str)
 
     job = run(app, work)
-    assert job.errors[0].type == type(error).__name__ and CURE in job.reason
+    assert job.errors[0].type == type(error).__name__ and CURE in str(job.reason)
 
 
 def test_decision_of_a_step_stands_if_the_run_goes_on(app: App) -> None:
@@ -114,7 +127,7 @@ def test_decision_of_a_step_stands_if_the_run_goes_on(app: App) -> None:
             current_job().step("next", str)
 
     job = run(app, work, max_attempts=3)
-    assert (job.attempts, job.reason.partition(";")[0]) == (1, "declined")
+    assert (job.attempts, str(job.reason).partition(";")[0]) == (1, "declined")
 
 
 def test_handler_may_end_in_its_own_way_after_an_error(app: App) -> None:
@@ -170,7 +183,7 @@ def test_enclosing_step_settles_an_error(app: App) -> None:
 
 
 def test_error_inside_one_step_does_not_block_the_step_beside_it(app: App) -> None:
-    async def work() -> list[Any]:
+    async def work() -> None:
         job, has_raised, has_gone_on = current_job(), asyncio.Event(), asyncio.Event()
 
         async def fail() -> None:
@@ -183,7 +196,7 @@ def test_error_inside_one_step_does_not_block_the_step_beside_it(app: App) -> No
             await has_raised.wait()
             await job.astep("beside", has_gone_on.set)
 
-        return await asyncio.gather(job.astep("fail", fail), go_on())
+        await asyncio.gather(job.astep("fail", fail), go_on())
 
     assert run(app, work).status == "completed"
 
@@ -195,17 +208,15 @@ def test_cancelled_step_has_raised_a_timeout(app: App) -> None:
         await current_job().astep("fallback", str)
 
     job = run(app, work)
-    assert job.errors[0].type == "TimeoutError" and "put the timeout or the race inside" in job.reason
+    assert job.errors[0].type == "TimeoutError" and "put the timeout or the race inside" in str(job.reason)
 
 
 def test_error_reaches_an_async_handler_before_the_next_step_ends_the_run(app: App) -> None:
     flaky = Flaky(OSError())
 
     async def work() -> None:
-        job = current_job()
-        await job.aload("anything")
         try:
-            await asyncio.gather(job.astep("ask", flaky), job.astep("next", str))
+            await asyncio.gather(*take_turns(flaky, str))
         except OSError:
             raise Defer from None
 
@@ -214,9 +225,7 @@ def test_error_reaches_an_async_handler_before_the_next_step_ends_the_run(app: A
 
 def test_gathered_error_ends_the_run(app: App) -> None:
     async def work() -> None:
-        job = current_job()
-        await job.aload("anything")
-        await asyncio.gather(job.astep("ask", Flaky(OSError())), job.astep("next", str), return_exceptions=True)
+        await asyncio.gather(*take_turns(Flaky(OSError()), str), return_exceptions=True)
 
     assert run(app, work).errors[0].type == "OSError"
 
@@ -241,7 +250,7 @@ def test_middleware_sees_the_error_and_may_save_after_the_handlers_own(app: App)
         current_job().step("next", str)
 
     job = run(app, work, max_attempts=2)
-    assert seen == [KeyError, OSError] and job.reason.startswith("OSError")
+    assert seen == [KeyError, OSError] and str(job.reason).startswith("OSError")
 
 
 def test_direct_call_ends_with_the_error_too(app: App) -> None:
@@ -308,7 +317,7 @@ def test_stored_error_is_no_reason_to_defer_but_a_fallback_may_be(app: App, is_i
 
     job = run(app, work, max_attempts=3)
     assert (job.status, job.attempts) == ("completed" if is_in_step else "failed", 1)
-    assert is_in_step or "raise Defer inside the step's function" in job.reason
+    assert is_in_step or "raise Defer inside the step's function" in str(job.reason)
 
 
 @pytest.mark.parametrize(
@@ -322,7 +331,7 @@ def test_second_use_of_a_name_fails_the_job(app: App, sort: str, use: Callable[[
 
     job = run(app, work, "x", max_attempts=3)
     assert (job.status, job.attempts) == ("failed", 1)
-    assert f"already has a {sort} 'x': give each {sort} its own name" in job.reason
+    assert f"already has a {sort} 'x': give each {sort} its own name" in str(job.reason)
 
 
 def test_step_that_raises_frees_the_names_inside_it(app: App) -> None:
@@ -356,7 +365,7 @@ def ask_for_several[T: BaseModel](schema: type[T]) -> list[T] | None:
 @pytest.mark.parametrize("ask", [ask_for_one, ask_for_several])
 def test_type_variable_of_a_model_is_refused_before_the_call(app: App, ask: Callable[[Any], Any]) -> None:
     job = run(app, lambda: current_job().step("plan", ask, Plan), max_attempts=3)
-    assert job.attempts == 1 and "T does not say which model to build" in job.reason
+    assert job.attempts == 1 and "T does not say which model to build" in str(job.reason)
 
 
 def test_type_variable_without_a_bound_is_plain_json(app: App) -> None:

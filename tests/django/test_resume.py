@@ -1,6 +1,7 @@
 """A task that runs a step and waits for a message."""
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -39,3 +40,25 @@ def test_async_code_does_not_go_on_without_its_message(site: Site, monkeypatch: 
     site.work()
     result.refresh()
     assert (result.status, result.errors, paid) == ("READY", [], [])
+
+
+def test_task_cannot_go_past_the_error_of_a_step(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refund(order: str) -> None:
+        with suppress(ValueError):
+            current_job().step("quote", int, order)
+        current_job().step("pay", str)
+
+    monkeypatch.setattr("tests.worker.reactions.react", refund)
+    result = site.run(site.tasks.react, "order")
+    assert [error.exception_class for error in result.errors] == [ValueError]
+    assert "cannot go past the step 'quote'" in str(site.client.job(result.id).reason)
+
+
+def test_running_step_of_an_async_task_finishes_after_its_error(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refund(order: str) -> None:
+        job = current_job()
+        await asyncio.gather(job.astep("pay", asyncio.sleep, 0.2), job.astep("quote", int, order))
+
+    monkeypatch.setattr("tests.worker.reactions.react_async", refund)
+    result = site.run(site.tasks.react_async, "order")
+    assert (result.status, site.client.call("job_load", {"job_id": result.id})["steps"]) == ("FAILED", {"pay": None})

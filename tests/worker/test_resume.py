@@ -17,6 +17,7 @@ from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker import Defer, Job, Lost, Suspended, Worker
 from shampoo_queue.worker.handles import claim as claim_handle
 from shampoo_queue.worker.handles import worker as lease_handle
+from shampoo_queue.worker.resume import call_threads
 from tests.support.servers import wait_until
 from tests.worker import resuming
 from tests.worker.helpers import Harness, each_pool
@@ -153,9 +154,12 @@ class PromptExecutor(ThreadPoolExecutor):
         return future
 
 
-def test_wait_that_ends_at_once_lets_the_timeout_beside_it_begin(harness: Harness) -> None:
+def test_wait_that_ends_at_once_lets_the_timeout_beside_it_begin(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(call_threads, "_find_threads", lambda _pid: PromptExecutor())
+
     async def handle(job: Job) -> None:
-        asyncio.get_running_loop().set_default_executor(PromptExecutor())
         await asyncio.gather(job.areceive("legal"), job.areceive("security", timeout=60))
 
     job_id = harness.create()
@@ -178,10 +182,10 @@ def test_wait_in_a_task_leaves_a_loop_that_the_handler_runs(
     assert (reached, harness.job(job_id).status) == ([], "delayed")
 
 
-def test_async_save_stores_the_value_as_it_was_at_the_call(harness: Harness) -> None:
+def test_async_save_stores_the_value_as_it_was_at_the_call(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     async def handle(job: Job) -> Any:
         busy = ThreadPoolExecutor(1)
-        asyncio.get_running_loop().set_default_executor(busy)
+        monkeypatch.setattr(call_threads, "_find_threads", lambda _pid: busy)
         changed = threading.Event()
         busy.submit(changed.wait)
         rows = [1]

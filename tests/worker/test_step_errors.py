@@ -44,7 +44,7 @@ def test_run_cannot_go_past_a_caught_error(harness: Harness, pool: str, tmp_path
     harness.burst(make_publisher(pool))
     job = harness.job(job_id)
     assert (job.status, job.errors[0].type, list_steps(harness, job_id)) == ("failed", "ConnectionError", [])
-    assert "cannot go past the step 'draft': handle the error inside the step's function, or use" in job.reason
+    assert "cannot go past the step 'draft': handle the error inside the step's function, or use" in str(job.reason)
 
 
 @each_pool

@@ -10,16 +10,11 @@ function Results.key(ctx, job_id)
   return ctx.prefix .. 'result:' .. job_id
 end
 
--- Whether Redis uses at most MAX_MEMORY_RATIO times `maxmemory`.
-function Results.has_room(ctx)
-  return not Memory.is_above(ctx, MAX_MEMORY_RATIO)
-end
-
 -- Whether a result may be stored. A small result always fits. A large result is refused if Redis uses more than
 -- MAX_MEMORY_RATIO times `maxmemory`. Jobs may finish even when Redis is full, so without this check Redis could grow
 -- until the operating system kills it.
 function Results.fits(ctx, result)
-  return #result <= Limits.error or Results.has_room(ctx)
+  return #result <= Limits.error or not Memory.is_above(ctx, MAX_MEMORY_RATIO)
 end
 
 -- Stores a result, and adds its size to the job's size. Returns the added bytes as text, to record in the job's event.

@@ -14,14 +14,17 @@ local Counters = require('engine.store.counters')
 local Events = require('lib.events')
 local Finished = require('engine.store.finished')
 local Limits = require('limits')
+local Memory = require('lib.memory')
 local Records = require('engine.store.records')
-local Results = require('engine.store.results')
 local int = require('lib.codec').int
 local TEXT = require('lib.codec').TEXT
 
 local call = redis.call
 local BLOCK_BYTES = Limits.value_block
 local BYTES_PER_CHARACTER = 4
+-- The shares of `maxmemory` at which jobs stop taking their first value, and at which values stop growing. The first is
+-- over 1, because creates stop only there, and a backlog that has filled Redis must still be able to start.
+local START_MEMORY_RATIO, MAX_MEMORY_RATIO = 1.05, 1.25
 local Values = { TIMED_OUT = 'timed_out' }
 
 function Values.key(ctx, job_id)
@@ -83,10 +86,9 @@ local function check_room(ctx, job, is_new, size, new_size)
   if may_be_full and call('HLEN', Values.key(ctx, job.id)) >= Limits.values then
     return 'LIMIT_REACHED values'
   end
-  -- Jobs must be able to finish when Redis is full, so values follow the rule for results. Reading the server's memory
-  -- is slow, so do it only each time the values have grown by the size of a result that always fits.
+  -- Reading the server's memory is slow, so do it only each time the values have grown by the size of a small result.
   local has_grown = math.floor(new_size / Limits.error) > math.floor(size / Limits.error)
-  if has_grown and not Results.has_room(ctx) then
+  if has_grown and Memory.is_above(ctx, MAX_MEMORY_RATIO) then
     return 'QUOTA_EXCEEDED values'
   end
 end
@@ -113,6 +115,13 @@ end
 
 function Values.has_any(job)
   return size_of(job) > 0
+end
+
+-- Returns the error for a job that must not begin to store values, so that those which have begun can finish.
+function Values.check_start(ctx, job)
+  if not Values.has_any(job) and Memory.is_above(ctx, START_MEMORY_RATIO) then
+    return 'QUOTA_EXCEEDED values'
+  end
 end
 
 -- Deletes the values of a job that completes. Returns the change in its size, to record in the job's event.

@@ -26,11 +26,16 @@ from shampoo_queue.operations.jobs.leases import require_fence
 from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.protocol import Operation
+from shampoo_queue.util.django_state import TransactionIsOpen, is_in_transaction
 from shampoo_queue.util.reading import BYTE_ORDER_MARK
 from shampoo_queue.util.type_names import advise_on_type, name_type
 
 # The integers that every interface can carry. orjson, with which the servers reply, refuses others.
 _INTEGERS = range(-(2**63), 2**64)
+SEND_IN_TRANSACTION = (
+    "a rollback of the open transaction would not undo this message: send it after the commit, "
+    "as with transaction.on_commit(), or pass on_commit=False"
+)
 _SECTIONS = {"value": "values", "step": "steps", "message": "messages"}
 
 
@@ -161,7 +166,7 @@ def save_text(caller: Caller, claim: JobClaimResult, name: str, text: str, step:
     try:
         if step:  # a claim stores each step once, so a late copy is harmless, and the call needs no request ID
             address = encode_id(claim.job_id), check_fence(fence)
-            yield from caller.run_script("job_save", *address, "step", check_value_name(name), text)
+            yield from caller.run_script("job_save", *address, "step", check_value_name(name), text, "admitted")
         else:
             yield from SAVE.run(caller, {"job_id": claim.job_id, "name": name}, fence=fence, extra={"text": text})
     except NotDurable as error:
@@ -171,8 +176,13 @@ def save_text(caller: Caller, claim: JobClaimResult, name: str, text: str, step:
 
 @remote("value.load.v1", "job_load")
 def load_texts(caller: Caller, claim: JobClaimResult) -> Operation[dict[str, str]]:
-    """Return the JSON of all that a claimed job has stored, by names such as ``step:quote``."""
-    reply = yield from run_query(caller, "job_load", encode_id(claim.job_id), check_fence(require_fence(claim)), "")
+    """Return the JSON of all that a claimed job has stored, by names such as ``step:quote``.
+
+    Raises:
+        QuotaExceeded: Redis is full, and the job has no values, so it must not begin a step.
+    """
+    address = encode_id(claim.job_id), check_fence(require_fence(claim))
+    reply = yield from run_query(caller, "job_load", *address, "", "admit")
     return _decode_texts(reply)
 
 
@@ -196,18 +206,23 @@ def send_text(caller: Caller, job_id: str, name: str, text: str) -> Operation[Jo
     return SEND.run(caller, {"job_id": job_id, "name": name}, extra={"text": check_text(text)})
 
 
-def send(scope: Scope, job_id: str, name: str, value: Any = None) -> Operation[JobSendResult]:
+def send(
+    scope: Scope, job_id: str, name: str, value: Any = None, *, on_commit: bool | None = None
+) -> Operation[JobSendResult]:
     """Send a job a message of plain JSON, which `Job.receive` returns. A deferred job becomes due.
 
     Only the first message of a name counts. Sending an equal one again is no error, and sets `duplicate`.
 
     Raises:
+        InvalidArgument: A Django transaction is open, whose rollback would not undo this, and `on_commit` is not False.
         Denied: The caller may not cancel the job.
         JobNotFound: The job is missing or outside the caller's grants.
         JobAlreadyTerminal: The job has ended.
         MessageRefused: The job has another message of this name, or its wait for it has timed out.
         LimitReached: The job has no room for the message.
     """
+    if on_commit is not False and is_in_transaction():
+        raise TransactionIsOpen(SEND_IN_TRANSACTION)
     if isinstance(scope, Operator):
         return (yield from send_as_operator(scope, job_id, name, value, "0"))
     return (yield from send_text(scope, job_id, name, encode_plain(value)))

@@ -5,14 +5,27 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from shampoo_queue.contract.errors import JobAlreadyTerminal, JobNotClaimed, JobNotFound, LeaseExpired, Unauthenticated
+from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.contract.errors import (
+    JobAlreadyTerminal,
+    JobNotClaimed,
+    JobNotFound,
+    LeaseExpired,
+    QuotaExceeded,
+    Unauthenticated,
+)
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.jobs.leases import require_fence
 from shampoo_queue.operations.jobs.values import load_texts, receive_text, save_text
+from shampoo_queue.operations.jobs.waits import WaitStatus, wait_for_batch
 from shampoo_queue.storage.protocol import Operation
-from shampoo_queue.worker.decisions.exceptions import Lost, Suspended
+from shampoo_queue.worker.decisions.exceptions import MAX_DELAY, Lost, Suspended
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.lease_handle import LeaseHandle
 
 CLAIM_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired, Unauthenticated)  # these lose the job
+
+MEMORY_WAIT_SECONDS = 30.0
 
 # Several threads of a job may wait at once. All jobs share this lock, which saves creating one for each job.
 _suspension_lock = threading.Lock()
@@ -32,7 +45,10 @@ class ClaimHandle(LeaseHandle):
         raise NotImplementedError
 
     def load_values(self) -> dict[str, str]:
-        return self.call(load_texts)
+        try:
+            return self.call(load_texts)
+        except QuotaExceeded:
+            self.suspend("waiting until Redis has memory for this job's values", MEMORY_WAIT_SECONDS)
 
     def store_value(self, name: str, text: str, is_step: bool) -> None:
         self.call(save_text, name, text, is_step)
@@ -47,6 +63,15 @@ class ClaimHandle(LeaseHandle):
             return text if status == "message" else None
         raise Suspended("this attempt has ended")
 
+    def wait_for_batch(self, batch_id: str) -> bool:
+        with suppress(Lost):  # as for a message
+            status = self.call(_wait_for_batch, batch_id)
+            if status == "waiting":
+                self.suspend(f"waiting for the batch {batch_id}", MAX_DELAY)
+            self.check_run(is_safe_point=False)
+            return status == "completed"
+        raise Suspended("this attempt has ended")
+
     def suspend(self, reason: str, delay_seconds: float = 0.0) -> NoReturn:
         """Decide that the job is deferred, and leave the handler. Of several delays, the shortest counts."""
         with _suspension_lock:
@@ -55,3 +80,7 @@ class ClaimHandle(LeaseHandle):
                     "defer", reason=reason, delay_seconds=delay_seconds, keep_place=True, started=True, is_explicit=True
                 )
         raise Suspended(reason)
+
+
+def _wait_for_batch(caller: Caller, claim: JobClaimResult, batch_id: str) -> Operation[WaitStatus]:
+    return wait_for_batch(caller, claim.job_id, require_fence(claim), batch_id)

@@ -18,7 +18,12 @@ from shampoo_queue.worker.log_buffer import LogBuffer
 
 
 class InlineLeaseHandle(ClaimHandle):
-    def __init__(self, client: Client, claim: JobClaimResult, handler: Handler) -> None:
+    """``passed`` has the job and the name of each interruption so far. It is None if jobs are not interrupted."""
+
+    def __init__(
+        self, client: Client, claim: JobClaimResult, handler: Handler, passed: set[tuple[str, ...]] | None
+    ) -> None:
+        self._passed = passed
         self._claim = claim
         self._client = client
         self._handler = handler
@@ -74,6 +79,12 @@ class InlineLeaseHandle(ClaimHandle):
         if self.suspension:
             raise Suspended(self.suspension.reason)
         self._raise_if_lost()
+
+    def interrupt(self, name: tuple[str, ...]) -> None:
+        point = (self._claim.job_id, *name)
+        if self._passed is not None and point not in self._passed:
+            self._passed.add(point)
+            self.suspend("interrupted by the test")
 
     def find_task(self) -> asyncio.Task[Any] | None:
         return self.task

@@ -1,5 +1,6 @@
 """One call of `Job.step`, `Job.try_step` or their async forms."""
 
+import asyncio
 import inspect
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -62,6 +63,7 @@ class Step:
             with run.inside_step(name, self._call):
                 if not run.values.is_loaded:
                     await call_apart(run.values.load)
+                await asyncio.sleep(0)  # let the steps that were started with this one begin before it can raise
                 text = run.find_step(name)
                 if text is None:
                     try:

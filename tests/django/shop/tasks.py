@@ -109,6 +109,11 @@ def react(reaction: str) -> int:
     return reactions.react(reaction)
 
 
+@api.task
+async def react_async(reaction: str) -> int:
+    return await reactions.react_async(reaction)
+
+
 @api.task(queue_name="mail", priority=7)
 def send_mail() -> None:
     calls.append("mail")

@@ -24,5 +24,7 @@ def before_enqueue() -> None:
 
 @app.worker.middleware
 def after_job(job: Job) -> Iterator[None]:
-    yield
-    _pass(f"{job.kind} of {job.project}")
+    try:
+        yield
+    finally:  # also when the job is about to wait
+        _pass(f"{job.kind} of {job.project}")

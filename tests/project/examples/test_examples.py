@@ -127,15 +127,15 @@ def test_pipeline_guide_quotes_the_example() -> None:
 
 @pytest.mark.integration
 def test_pipeline_guide(tmp_path: Path) -> None:
-    (init, work), commands = (block.splitlines() for block in find_blocks(PIPELINE_GUIDE, "sh"))
+    start, commands = find_blocks(PIPELINE_GUIDE, "sh")
+    init, work = start.splitlines()
     with Server(require("redis-server"), tmp_path) as redis:  # the embedded server would grant each tenant by itself
         terminals = Terminals(redis.url)
         assert terminals.run(init)[0] == 0
         with terminals.open(work):
-            results = [terminals.run(command) for command in commands]
-    assert [status for status, _lines in results] == [0] * 5
-    assert results[3][1][-1] == f"words: {len((ROOT / 'LICENSE').read_text('utf-8').split())}, pages: 1"
-    assert [batch["status"] for batch in json.loads(results[4][1][-1])["batches"]] == ["completed"]
+            status, lines = terminals.run(f"sh -ec {shlex.quote(commands)}")
+    assert status == 0 and f"words: {len((ROOT / 'LICENSE').read_text('utf-8').split())}, pages: 1" in lines
+    assert [batch["status"] for batch in json.loads(lines[-1])["batches"]] == ["completed"]
 
 
 @pytest.mark.integration
@@ -143,22 +143,24 @@ def test_pipeline_creates_each_job_once_although_its_workers_are_killed(
     shampoo: Shampoo, terminals: Terminals, tmp_path: Path
 ) -> None:
     client, pages = shampoo.client(), {"acme": 120, "globex": 3}
-    splits = {}
+    jobs = {}
     for tenant, count in pages.items():
         (tmp_path / tenant).write_text("two words\n" * 40 * count)
-        splits[tenant] = client.enqueue(kind="split", project=tenant, payload={"path": str(tmp_path / tenant)}).job_id
+        jobs[tenant] = client.enqueue(kind="process", project=tenant, payload={"path": str(tmp_path / tenant)}).job_id
     work = "shampoo work tests.project.examples.killed_documents:app --burst --concurrency 1"
-    for point in ("enqueue of acme 1", "enqueue of acme 2", "split of acme 1", "combine of acme 1"):
+    for point in ("enqueue of acme 1", "process of acme 1", "count_words of acme 50", "process of acme 1"):
         assert terminals.run(f"env 'KILL_AT={point}' {work}")[0] == -signal.SIGKILL, point
         for job in shampoo.ops.held_by("principal", "default"):
             shampoo.ops.release(job.job_id, job.fence or 0)
     assert terminals.run(f"env KILL_AT=never {work}")[0] == 0
-    summaries = {
-        tenant: client.result(client.result(job_id, timeout=0), timeout=0) for tenant, job_id in splits.items()
-    }
-    assert summaries == {"acme": "words: 9,600, pages: 120", "globex": "words: 240, pages: 3"}
+    for tenant, job_id in jobs.items():
+        assert client.job(job_id).waiting_for == "approval"
+        client.send(job_id, "approval", tenant == "acme")
+    assert terminals.run(f"env KILL_AT=never {work}")[0] == 0
+    summaries = {tenant: client.result(job_id, timeout=0) for tenant, job_id in jobs.items()}
+    assert summaries == {"acme": "words: 9,600, pages: 120", "globex": "rejected"}
     created = Counter(event.project for event in shampoo.history(limit=1000) if event.event == "job.created")
-    assert created == {tenant: count + 2 for tenant, count in pages.items()}
+    assert created == {tenant: count + 1 for tenant, count in pages.items()}
     assert [batch.status for batch in client.batches().batches] == ["completed"] * 2
 
 

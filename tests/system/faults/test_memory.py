@@ -1,10 +1,11 @@
 """A server at its memory limit rejects new work. The backlog still drains, and retention frees the memory."""
 
+from contextlib import closing
 from typing import Any
 
 import pytest
 
-from shampoo_queue import JobOutcome
+from shampoo_queue import App, JobOutcome, current_job
 from shampoo_queue.contract.errors import QuotaExceeded, Unavailable
 from tests.support.load import full_history
 from tests.support.retention import profile_fields, prune_jobs, set_retention, stored_job_ids
@@ -20,7 +21,7 @@ CREATING = {"job_create", "enqueue", "lane_create", "lane_note"}
 REGISTERING = {"quorum_open", "add_task"}
 ADMITTING = {"add_principal", "grant"}  # whoever is to empty the server may need access first
 DRAINING = {"job_claim", "job_complete", "job_release", "renew", "release", "defer", "fail", "complete", "cancel"}
-DRAINING |= {"job_save", "send"}  # a job that uses them cannot finish otherwise
+DRAINING |= {"send"}  # a job that waits for a message cannot finish otherwise
 REVOKING = {"revoke", "set_conductor", "disable_principal", "quorum_close", "remove_participant", "close_task"}
 BOUNDED = {"limit_kind", "add_participant"}  # each shares its script with a write that must work on a full server
 
@@ -56,10 +57,44 @@ def test_values_stop_growing_on_a_server_that_is_over_its_limit(server: Server, 
     scenario = open_scenario(server.url)
     scenario.claim_job()
     arguments = {"job_id": scenario.job, "fence": scenario.claim.fence, "value": "x" * 6_000}
-    with injection.configured(server, "maxmemory", used_memory(server) // 2):
-        scenario.worker.call("job_save", arguments | {"name": "first"})
-        with unchanged(scenario.queue), pytest.raises(QuotaExceeded, match="no memory left for the value"):
-            scenario.worker.call("job_save", arguments | {"name": "second"})
+    for name in ("first", "second"):
+        with (
+            injection.out_of_memory(server),
+            unchanged(scenario.queue),
+            pytest.raises(QuotaExceeded, match="no memory"),
+        ):
+            scenario.worker.call("job_save", arguments | {"name": name, "step": True})
+        scenario.worker.call("job_save", arguments | {"name": name})
+        with injection.out_of_memory(server):
+            scenario.worker.call("job_save", arguments | {"name": f"cursor of {name}", "value": 7})
+
+
+@both_servers
+@pytest.mark.parametrize("first_use", ["step", "load", "save"])
+def test_job_without_values_waits_for_memory_and_one_with_values_finishes(server: Server, first_use: str) -> None:
+    app, drafts = App(server.url), list[str]()
+
+    @app.job(max_attempts=1)
+    def article(title: str) -> None:
+        job = current_job()
+        if first_use != "step":
+            getattr(job, first_use)("cursor", 0)
+        job.step("draft", drafts.append, title)
+        job.receive("approval")
+        job.step("publish", lambda: "x" * 5_000)
+
+    with closing(app):
+        old = article.enqueue("old")
+        app.run(burst=True)
+        new = article.enqueue("new")
+        with injection.configured(server, "maxmemory", used_memory(server) // 2):
+            old.send("approval", True)
+            app.run(burst=True)
+            assert (old.info().status, new.info().status, new.info().attempts) == ("completed", "delayed", 0)
+        assert drafts == ["old"]
+        app.queue.ops.run_now(new.job_id)
+        app.run(burst=True)
+        assert (drafts, new.info().waiting_for) == (["old", "new"], "approval")
 
 
 @both_servers
