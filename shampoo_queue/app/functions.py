@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from copy import copy
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Self, Unpack, cast
@@ -18,6 +18,7 @@ from shampoo_queue.app.handles import JobHandle
 from shampoo_queue.app.json_format import Codec, UnknownArgument
 from shampoo_queue.app.pending_handles import PendingHandle, PendingParent
 from shampoo_queue.app.transactions import TransactionOptions
+from shampoo_queue.client.isolation import running_test_job
 from shampoo_queue.contract import JobCreateResult, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, ToolError
 from shampoo_queue.contract.habits import explain_missing
@@ -83,12 +84,17 @@ class JobFunction[**P, T, R]:
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> T:
         if inspect.iscoroutinefunction(self._function):
             return cast(T, self._call_async(*args, **kwargs))
-        with ensure_current_job(self.kind):
+        with self._calling():
             return self._function(*args, **kwargs)
 
     async def _call_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        with ensure_current_job(self.kind):
+        with self._calling():
             return await cast(Any, self._function(*args, **kwargs))
+
+    @contextmanager
+    def _calling(self) -> Iterator[None]:
+        with ensure_current_job(self.kind), running_test_job(self.kind) if self._connection.inline else nullcontext():
+            yield
 
     def options(self, **options: Unpack[EnqueueOptions]) -> Self:
         """Return a copy that enqueues with these options, which override those of the decorator.

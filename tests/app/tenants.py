@@ -6,7 +6,10 @@ import multiprocessing
 import os
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import closing
 from contextvars import copy_context
+from tempfile import TemporaryDirectory
+from typing import Any
 
 from shampoo_queue import App, current_job
 from shampoo_queue.contract.errors import InvalidArgument
@@ -60,6 +63,27 @@ def threads() -> None:
 async def tasks() -> None:
     await asyncio.to_thread(enqueue_child, "to_thread")
     await asyncio.get_running_loop().run_in_executor(None, enqueue_child, "executor")
+
+
+@app.job(max_attempts=1)
+def transactions() -> None:
+    import sqlalchemy as sa
+    from sqlalchemy.orm import Session
+
+    from shampoo_queue.sqlalchemy import metadata
+
+    def commit(name: str, **options: Any) -> None:
+        with Session(engine) as session, session.begin():
+            saved_child.options(session=session, **options).enqueue(name)
+
+    with TemporaryDirectory() as folder, ThreadPoolExecutor(1) as pool:
+        engine = sa.create_engine(f"sqlite:///{folder}/db")
+        metadata.create_all(engine)
+        with closing(App(projects=["*"], outbox=engine)) as shop:
+            saved_child = shop.job(kind="child", runs_in="elsewhere")(enqueue_child)
+            commit("job")
+            pool.submit(attempt, commit, "thread").result()
+            pool.submit(commit, "named", project="shop").result()
 
 
 @app.job(max_attempts=1, runs_in="process")

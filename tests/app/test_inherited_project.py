@@ -160,6 +160,12 @@ def test_executor_of_an_async_job_must_name_a_project(queue: Queue) -> None:
 
 
 @pytest.mark.integration
+def test_transaction_in_a_thread_must_name_a_project(queue: Queue) -> None:
+    children = work(queue, "transactions", {"projects": ["*"]})
+    assert children == HOOKS | {"job": "acme", "thread": "refused", "named": "shop"}
+
+
+@pytest.mark.integration
 def test_threads_and_children_of_a_handler_process_must_name_a_project(queue: Queue) -> None:
     refused = dict.fromkeys(["thread", "thread of other app", "process"], "refused")
     kept = {"other app": "acme", "startup of a handler process": "default"}

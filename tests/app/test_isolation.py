@@ -2,8 +2,9 @@
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
+from multiprocessing import get_context
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
 from shampoo_queue import App, JobFailed, Shampoo
+from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.sqlalchemy import metadata
 from shampoo_queue.sqlalchemy.tables import OUTBOX
 from tests.support.queue import Queue
@@ -64,6 +66,34 @@ def test_connection_without_a_url_is_refused(
     with pytest.raises(JobFailed, match=REFUSAL):
         run_in_test(app, connect)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_job_that_the_test_calls_directly_is_refused(app: App, connected: App) -> None:
+    @app.job
+    def bill() -> None:
+        connected.client.enqueue(kind="invoice")
+
+    with app.testing(), pytest.raises(ConfigurationError, match=REFUSAL):
+        bill()
+    assert not connected.client.job_claim()
+    bill()
+    assert connected.client.job_claim()
+
+
+def connect_to(url: str) -> None:
+    Shampoo.connect(url).close()
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_process_that_the_job_starts_is_refused(app: App, queue: Queue, method: str) -> None:
+    def connect_in_child() -> None:
+        with ProcessPoolExecutor(1, get_context(method)) as pool:
+            pool.submit(connect_to, queue.engine.url).result()
+
+    with pytest.raises(JobFailed, match=REFUSAL):
+        run_in_test(app, connect_in_child)
+    connect_in_child()
 
 
 def test_outbox_of_another_app_gets_no_row(app: App, queue: Queue, tmp_path: Path) -> None:
