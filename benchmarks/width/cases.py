@@ -14,6 +14,7 @@ from benchmarks.width.profile import HOUR, PAGE, RARE_CRON, RARE_KIND, RARE_TEXT
 from shampoo_queue import AttemptError, JobOutcome
 from shampoo_queue.conductor.plan import MAX_TASKS
 from shampoo_queue.contract.results import JobClaimResult
+from shampoo_queue.operations.batch_loading import fill_lines, open_fill
 from shampoo_queue.operations.calls.tool_script import gather_all
 from shampoo_queue.operations.jobs.values import receive_text, save_text
 from shampoo_queue.operations.jobs.workers import send_heartbeat
@@ -400,6 +401,39 @@ def completed_batch(profile: Profile) -> Case:
     batch_id, job_ids = _load_batch(profile)
     profile.finish(len(job_ids), kind=KIND)
     return Case({"batch_id": batch_id}, shows=[job_ids[0], job_ids[-1], "text"])
+
+
+def page_of_results(profile: Profile) -> Case:
+    batch_id, job_ids = _load_batch(profile)
+    profile.finish(len(job_ids), kind=KIND)
+    return Case({"batch_id": batch_id}, shows=[job_ids[0], "text"])
+
+
+def _fill_own_batch(profile: Profile) -> tuple[dict[str, Any], str]:
+    """Return a claim as the tools take it, and the ID of the open batch that it has filled."""
+    client = profile.client
+    claim = _claim(profile, project=profile.project)
+    fill = client.execute(open_fill(client.caller, "pages", None, claim.job_id, claim.fence or 0))
+    lines = enumerate(job["payload"] for job in _make_many(profile))
+    client.execute(fill_lines(client.caller, fill, {"kind": KIND}, lines, lambda _count: None))
+    return {"from_job": claim.job_id, "fence": claim.fence}, fill.batch_id
+
+
+def own_batch_to_open(profile: Profile) -> Case:
+    claim, batch_id = _fill_own_batch(profile)
+    return Case({"name": "pages", **claim}, shows=[batch_id])
+
+
+def job_for_own_batch(profile: Profile) -> Case:
+    claim, batch_id = _fill_own_batch(profile)
+    return Case(
+        {"kind": KIND, "batch_id": batch_id, "key": "last", **claim},
+        is_done=lambda: profile.client.batch(batch_id).total == profile.size // 4 + 1,
+    )
+
+
+def own_batch_to_close(profile: Profile) -> Case:
+    return Case({"batch_id": _fill_own_batch(profile)[1]}, shows=["running"])
 
 
 def batch_to_retry(profile: Profile) -> Case:

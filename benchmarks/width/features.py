@@ -245,6 +245,10 @@ FEATURES = (
         cases.completed_batch,
         library(programs.read_results) | command("job list --batch {batch_id} --all"),
     ),
+    Feature("a page of a batch's results", "constant", cases.page_of_results, tool("batch_results")),
+    Feature("open a job's batch again", "constant", cases.own_batch_to_open, tool("batch_create")),
+    Feature("add to a job's batch", "constant", cases.job_for_own_batch, tool("job_enqueue")),
+    Feature("close a job's batch", "constant", cases.own_batch_to_close, tool("batch_close")),
     Feature(
         "retry a batch",
         "linear",

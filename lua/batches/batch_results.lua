@@ -1,6 +1,6 @@
 -- Returns a page of the results of a batch's completed jobs, in the order in which the jobs were created.
 -- Flags:     no-writes
--- Arguments: batch ID, cursor (the creation event of the last job of the previous page, or 0)
+-- Arguments: batch ID, cursor (the creation event of the last job of the previous page, or 0), count
 -- Reply:     how many of the batch's results are gone; the next cursor, or 0 at the end;
 --            per job: its ID, kind, result, result_ref and reason
 -- Errors:    BATCH_NOT_FOUND
@@ -12,7 +12,7 @@ local Script = require('entry.script')
 
 local call = redis.call
 
-return Script.query(function(ctx, batch_id, cursor)
+return Script.query(function(ctx, batch_id, cursor, count)
   local batch, problem = Batches.get_visible(ctx, batch_id)
   if not batch then
     return nil, problem
@@ -20,8 +20,9 @@ return Script.query(function(ctx, batch_id, cursor)
   if batch.deleted_results > 0 then
     return { batch.deleted_results, 0, {} }
   end
+  count = math.min(tonumber(count), Limits.chunk_jobs)
   local key = Batches.jobs_key(ctx, batch, 'results')
-  local entries = call('ZRANGE', key, '(' .. cursor, '+inf', 'BYSCORE', 'LIMIT', 0, Limits.chunk_jobs, 'WITHSCORES')
+  local entries = call('ZRANGE', key, '(' .. cursor, '+inf', 'BYSCORE', 'LIMIT', 0, count, 'WITHSCORES')
   local rows = {}
   local bytes = 0
   for n = 1, #entries, 2 do
@@ -34,7 +35,7 @@ return Script.query(function(ctx, batch_id, cursor)
     local result = Results.read(ctx, { id = job_id, state = state })
     rows[#rows + 1] = { job_id, kind, result, result_ref or '', reason or '' }
     bytes = bytes + #result
-    if bytes >= Limits.chunk_bytes or #rows == Limits.chunk_jobs then
+    if bytes >= Limits.chunk_bytes or #rows == count then
       return { 0, tonumber(entries[n + 1]), rows }
     end
   end

@@ -2,10 +2,11 @@
 -- Flags:     none
 -- Arguments: the call's age, which is the milliseconds since it was first sent; '1' for the tool job_create,
 --            or '' for an extension;
---            per job: job ID, project, kind, payload, options (see options.lua)
+--            per job: job ID, project, kind, payload, options (see options.lua). With the option `claim`, the project
+--            '*' stands for that of the claimed job
 -- Reply:     effect (such as 'written'); one result per job, separated by commas. A result is one of:
 --              <ID>       the job's ID
---              =<ID>      the ID of another job that already holds the unique key
+--              =<ID>      the ID of another job that already holds the unique key, or the key in the option `claim`
 --              !<error>   why the job was rejected. If the chunk has only one job, the call fails with this error
 -- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, JOB_NOT_FOUND, BATCH_NOT_FOUND, BATCH_CLOSED,
 --            QUOTA_EXCEEDED, LEASE_EXPIRED
@@ -71,6 +72,7 @@ end
 return Script.tool(
   Index.buffered(function(ctx, args, first)
     if ctx.replay then
+      Creation.replay(ctx, args[#args])
       return { 'replayed', ctx.replay }
     end
     if args[first] ~= '0' then

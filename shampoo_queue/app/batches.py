@@ -5,12 +5,13 @@ from collections.abc import AsyncIterator, Iterator
 from types import TracebackType
 from typing import Any, Self
 
+from shampoo_queue.app.batch_shipments import ReadState
 from shampoo_queue.app.connection import LazyConnection
-from shampoo_queue.app.job_batch import Opening
+from shampoo_queue.app.job_batch import JobBatch
 from shampoo_queue.contract import BatchInfo
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration
-from shampoo_queue.operations.batches import ResultRow, create_batch, read_results
+from shampoo_queue.operations.batches import ResultRow, close_batch, create_batch, read_results
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.filling import Fill, current_fill
 from shampoo_queue.operations.jobs.waiting import choose_result
@@ -34,14 +35,14 @@ class Batch:
         self._name = name
         self._project = project
         self._batch_id = batch_id
-        self._opening: Opening | None = None
+        self._job_batch: JobBatch | None = None
         self._outer_fill: Fill | None = None
         if batch_id is None and (job := find_running_job()):
             # Inherit the project now, because the thread that first uses the batch may not know the job.
             inherit = connection.enqueue_hooks.inherit_project
             if project is None and inherit:
                 project = inherit() or None
-            self._opening = Opening(job, name, project)
+            self._job_batch = JobBatch(job, name, project)
 
     def __repr__(self) -> str:
         return f"Batch(name={self._name!r}, batch_id={self._batch_id!r})"
@@ -55,7 +56,15 @@ class Batch:
     def _fill(self) -> Fill | None:
         """What makes the jobs that name this batch safe to enqueue again, if a job has created it."""
         self._ensure_created()
-        return self._opening.find_fill() if self._opening else None
+        return self._job_batch.find_fill() if self._job_batch else None
+
+    @property
+    def _is_filling(self) -> bool:
+        """Whether a job has made this handle, and has not closed the batch through it."""
+        if self._job_batch is None:
+            return False
+        fill = self._job_batch.find_fill()
+        return self._batch_id is None or (fill is not None and not fill.has_closed)
 
     def _ensure_created(self) -> str:
         if self._batch_id is None:
@@ -70,21 +79,28 @@ class Batch:
         return self._batch_id
 
     def _create(self, caller: Caller) -> Operation[str]:
-        if self._opening:
-            return (yield from self._opening.open(caller))
+        if self._job_batch:
+            return (yield from self._job_batch.open(caller))
         return (yield from create_batch(caller, self._name, project=self._project)).batch_id
 
     def __enter__(self) -> Self:
+        self._forget_abandoned()
         self._ensure_created()
         return self._begin_block()
 
     async def __aenter__(self) -> Self:
+        self._forget_abandoned()
         await self._aensure_created()
         return self._begin_block()
 
+    def _forget_abandoned(self) -> None:
+        """Have a job's block that is tried again open the batch anew, so that it names the same jobs."""
+        if self._job_batch and self._job_batch.has_raised and self._job_batch.find_fill():
+            self._batch_id = None
+
     def _begin_block(self) -> Self:
         self._outer_fill = current_fill.get()
-        if self._opening:
+        if self._job_batch:
             current_fill.set(self._fill)
         return self
 
@@ -92,15 +108,52 @@ class Batch:
         self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         current_fill.set(self._outer_fill)
-        if error is None and not self._connection.batch_shipments.defer_close(self.batch_id):
-            self._connection.client.batch_close(self.batch_id)
+        if error is None:
+            self._close()
+        elif self._job_batch:
+            self._job_batch.abandon()
 
     async def __aexit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         current_fill.set(self._outer_fill)
-        if error is None and not await self._connection.batch_shipments.adefer_close(self.batch_id):
-            await self._connection.async_client.batch_close(self.batch_id)
+        if error is None:
+            await self._aclose()
+        elif self._job_batch:
+            self._job_batch.abandon()
+
+    def _close(self) -> BatchInfo | None:
+        """Close the batch, or leave that to an outbox and return None."""
+        batch_id, opening = self._ensure_created(), self._prepare_close()
+        if read_state := self._connection.batch_shipments.defer_close(batch_id, opening):
+            self._follow_close(read_state)
+            return None
+        client = self._connection.client
+        return client.execute(self._send_close(client.caller))
+
+    async def _aclose(self) -> BatchInfo | None:
+        batch_id, opening = await self._aensure_created(), self._prepare_close()
+        if read_state := await self._connection.batch_shipments.adefer_close(batch_id, opening):
+            self._follow_close(read_state)
+            return None
+        client = self._connection.async_client
+        return await client.execute(self._send_close(client.caller))
+
+    def _prepare_close(self) -> int | None:
+        """Return the number of the opening that a job closes."""
+        if not (self._job_batch and (fill := self._fill)):
+            return None
+        self._job_batch.prepare_close(fill)
+        return fill.opening.number
+
+    def _follow_close(self, read_state: ReadState) -> None:
+        if self._job_batch and (fill := self._fill):
+            self._job_batch.follow_close(fill, read_state, lambda: self._connection.client)
+
+    def _send_close(self, caller: Caller) -> Operation[BatchInfo]:
+        if self._job_batch and (fill := self._fill):
+            return self._job_batch.close(caller, fill)
+        return close_batch(caller, self.batch_id)
 
     def info(self) -> BatchInfo:
         """Return the batch's current `status`, counts, `rate` and `seconds_left`."""
@@ -150,15 +203,11 @@ class Batch:
 
         If this process has enqueued jobs for it in a transaction, it closes only after they have been sent.
         """
-        if self._connection.batch_shipments.defer_close(self.batch_id):
-            return self.info()
-        return self._connection.client.batch_close(self.batch_id)
+        return self._close() or self.info()
 
     async def aclose(self) -> BatchInfo:
         """Like `close`, for asyncio."""
-        if await self._connection.batch_shipments.adefer_close(await self._aensure_created()):
-            return await self.ainfo()
-        return await self._connection.async_client.batch_close(await self._aensure_created())
+        return await self._aclose() or await self.ainfo()
 
     def cancel(self) -> BatchInfo:
         """Close the batch and cancel its pending jobs, even those that run. It fails once those have stopped."""

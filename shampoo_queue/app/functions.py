@@ -10,7 +10,7 @@ from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Self, Unpack, cast
 from uuid import UUID
 
-from shampoo_queue.app.batch_shipments import list_unsent, send_added, watch_batch
+from shampoo_queue.app.batch_shipments import list_unsent, repeat_jobs, send_added, watch_batch
 from shampoo_queue.app.batches import Batch, resolve_batch
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
@@ -23,7 +23,7 @@ from shampoo_queue.contract import JobCreateResult, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, ToolError
 from shampoo_queue.contract.habits import explain_missing
 from shampoo_queue.operations.calls.arguments import encode_job_options
-from shampoo_queue.operations.jobs.filling import find_fill
+from shampoo_queue.operations.jobs.filling import Fill, find_fill
 from shampoo_queue.outbox.shipment import Shipment, TransactionAdapter
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.handlers import ExecutionOptions
@@ -191,6 +191,8 @@ class JobFunction[**P, T, R]:
         return {"kind": self.kind, "payload": self._codec.encode_arguments(args, kwargs), **self._options}
 
     def _add(self, transaction: TransactionAdapter, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
+        if fill := self._find_closed_fill():
+            return self._repeat(fill, jobs)
         for parent in self._pending_parents:
             if parent.may_be_undone:
                 parent.info()  # raises `JobNotFound` now, because after the commit the row would stay for good
@@ -199,12 +201,22 @@ class JobFunction[**P, T, R]:
         return self._to_pending_handles(shipment)
 
     async def _aadd(self, transaction: TransactionAdapter, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
+        if fill := self._find_closed_fill():
+            return await asyncio.to_thread(self._repeat, fill, jobs)
         for parent in self._pending_parents:
             if parent.may_be_undone:
                 await parent.ainfo()
         with self._shipping(jobs) as shipment:
             await transaction.aadd(shipment)
         return self._to_pending_handles(shipment)
+
+    def _find_closed_fill(self) -> Fill | None:
+        fill = find_fill(self._options)
+        return fill if fill and fill.expects_repeat(self._options) else None
+
+    def _repeat(self, fill: Fill, jobs: list[dict[str, Any]]) -> list[JobHandle[R]]:
+        pending = self._connection.outboxes.prepare_jobs(jobs)
+        return [self.handle(job_id) for job_id in repeat_jobs(self._connection.client, fill, pending)]
 
     def _shipping(self, jobs: list[dict[str, Any]]) -> AbstractContextManager[Shipment]:
         pending = self._connection.outboxes.prepare_jobs(jobs)

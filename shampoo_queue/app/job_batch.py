@@ -1,47 +1,119 @@
-"""`Opening`: how a job gets the same batch in each of its runs."""
+"""`JobBatch`: how a job gets the same batch in each of its runs."""
 
 import itertools
 import threading
+from collections.abc import Callable
+from contextvars import copy_context
 
-from shampoo_queue.contract.errors import JobNotFound
-from shampoo_queue.operations.batches import create_batch, open_for_job
+from shampoo_queue.app.batch_shipments import ReadState
+from shampoo_queue.client import Client
+from shampoo_queue.contract import BatchInfo, safe_name
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
+from shampoo_queue.operations.batches import close_filled, create_batch, open_for_job
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.filling import Fill
-from shampoo_queue.operations.jobs.running_step import current_step
+from shampoo_queue.operations.jobs.running_step import current_call, current_step
+from shampoo_queue.outbox.shipment import State
 from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.invoke import find_running_job
 
+_openers = itertools.count()
 
-class Opening:
-    """A call of `App.batch` inside a job. Several threads may open it at once."""
+
+class JobBatch:
+    """A call of `App.batch` inside a job. Several threads may open it at once.
+
+    Attributes:
+        has_raised: Whether its block has raised, and so freed its name.
+    """
 
     def __init__(self, job: Job, name: str, project: str | None) -> None:
+        self.has_raised = False
         self._fill: Fill | None = None
         self._job = job
+        self._run = job._run  # noqa: SLF001
         self._name = name
         self._project = project
         self._step = current_step.get()
-        self._occurrence: int | None = None
+        self._call = current_call.get()
+        self._context = copy_context()  # the batch belongs to this step, wherever it is first used
+        self._opener: int | None = None  # set while it has its name
         self._lock = threading.Lock()
 
     def open(self, caller: Caller) -> Operation[str]:
         """Create the batch, or continue that of an earlier run, and return its ID."""
         job, name, fence = self._job, self._name, self._job.fence or 0
-        project = (caller.project or "") if self._project is None else self._project
-        with self._lock:
-            if self._occurrence is None:
-                counts = job._batch_counts  # noqa: SLF001
-                self._occurrence = next(counts.setdefault(repr((project, name, self._step)), itertools.count()))
+        project = self._project = (caller.project or "") if self._project is None else self._project
+        opener = self._take_name(project)
         try:
-            opening = open_for_job(caller, name, project, job.job_id, fence, self._step, self._occurrence)
-            batch, secret = yield from caller.with_setup(opening, [project])
+            call = open_for_job(caller, name, project, job.job_id, fence, self._step, opener)
+            batch, opening = yield from caller.with_setup(call, [project])
         except JobNotFound:
             return (yield from create_batch(caller, name, project=project)).batch_id
+        except BaseException as error:
+            self._free_name()
+            if isinstance(error, InvalidArgument) and error.detail == InvalidArgument.details["mismatched"]:
+                raise self._refuse(error.detail) from None
+            raise
         with self._lock:
-            self._fill = self._fill or Fill(batch.batch_id, fence, secret)
+            self._fill = self._fill or Fill(batch.batch_id, fence, opening, self._call, self._refuse)
         return batch.batch_id
+
+    def _take_name(self, project: str) -> int:
+        """Return the number that tells this opening from the run's others."""
+        with self._lock:
+            if self._opener is None:
+                self._context.run(self._run.begin_batch, self._name, project)
+                self._opener = next(_openers)
+                self._fill = None
+                self.has_raised = False
+            return self._opener
+
+    def _free_name(self) -> None:
+        with self._lock:
+            if self._opener is not None:
+                self._opener = None
+                self._context.run(self._run.free_batch, self._name, self._project or "", self._step)
+
+    def _refuse(self, reason: str) -> BaseException:
+        return self._run.refuse(f"batch {safe_name(self._name)}: {reason}")
 
     def find_fill(self) -> Fill | None:
         """Return the open batch's fill. There is none on another queue, or for another job that has got the handle."""
         return self._fill if find_running_job() in (None, self._job) else None
+
+    def abandon(self) -> None:
+        """Record that the block has raised. The run may then open the batch again."""
+        self.has_raised = True
+        if self._fill:
+            self._fill.has_ended = True
+        self._free_name()
+
+    def prepare_close(self, fill: Fill) -> None:
+        """Record the end of the block, unless the run must end here."""
+        try:
+            self._run.before_close(self._name, self._project or "", self._step)
+        except BaseException:
+            self.abandon()
+            raise
+        fill.has_ended = fill.has_closed = True
+
+    def follow_close(self, fill: Fill, read_state: ReadState, connect: Callable[[], Client]) -> None:
+        """Tell the queue of a close in an outbox, once that is committed, so that the job can wait for the batch."""
+
+        def announce() -> bool:
+            state = read_state()
+            if state in (State.COMMITTED, State.UNKNOWN):
+                client = connect()
+                client.execute(close_filled(client.caller, fill.batch_id, fill.opening.number, "announce"))
+            return state is not State.OPEN
+
+        self._run.pending_closes.add(announce)
+
+    def close(self, caller: Caller, fill: Fill) -> Operation[BatchInfo]:
+        """Close the batch. Fail the job if the queue has cancelled it instead."""
+        batch = yield from close_filled(caller, fill.batch_id, fill.opening.number, "close_own")
+        if batch.reason:
+            raise self._run.refuse(batch.reason)
+        return batch

@@ -63,6 +63,7 @@ class _ClientMethods[Execute]:
     batch_close = Method(batches.close_batch)
     batch_cancel = Method(batches.cancel_batch)
     batch_wait = Method(batches.wait_for_batch)
+    batch_results = Method(batches.list_results)
     batch = Method(batches.get_batch)
     batches = Method(batches.list_batches)
 

@@ -2,24 +2,36 @@
 
 The batch stores how many lines it has loaded, and a digest of them and of the jobs' options. `batch_load.lua` updates
 both in the same step in which it creates the jobs, so no line is ever loaded twice.
+
+A job's batch is loaded like any that a job fills, with a key for each line (see `filling`).
 """
 
 import hashlib
 import json
+import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Any
 
 from shampoo_queue.contract import BatchInfo, limit
-from shampoo_queue.contract.errors import CallError, InvalidArgument, JobNotFound, ShampooError, parse_script_error
+from shampoo_queue.contract.errors import (
+    CallError,
+    InvalidArgument,
+    JobNotFound,
+    ShampooError,
+    ToolError,
+    parse_script_error,
+)
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations.batches import CREATE, create_batch, get_batch, list_batches
+from shampoo_queue.operations.batches import CREATE, create_batch, get_batch, list_batches, open_for_job
 from shampoo_queue.operations.calls.arguments import check_integer, check_name, encode_payload, is_unicode, new_id
 from shampoo_queue.operations.calls.caller import Caller, CallHeader
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields
+from shampoo_queue.operations.jobs.bulk import create_prepared
 from shampoo_queue.operations.jobs.creation import encode_job, pop_options, simplify_options
+from shampoo_queue.operations.jobs.filling import Fill
 from shampoo_queue.storage.protocol import Operation, ScriptCall, Stream
 
 Line = tuple[int, str] | None  # the number of a line in its file, and its payload; or None if the input has stalled
@@ -213,6 +225,30 @@ def _load_some(caller: Caller, job: dict[str, Any], chunks: Iterator[_Chunk]) ->
         if loaded < chunk.end:
             raise InvalidArgument(_CHANGED)
     return loaded, digest
+
+
+def open_fill(caller: Caller, name: str, project: str | None, job_id: str, fence: int) -> Operation[Fill]:
+    """Open the batch of a claimed job for `fill_lines`, by default in that job's project."""
+    if project is None:
+        project = (yield from create_batch(caller, name, from_job=job_id, fence=fence)).project
+    batch, opening = yield from open_for_job(caller, name, project, job_id, fence, "", secrets.randbits(48))
+    return Fill(batch.batch_id, fence, opening)
+
+
+def fill_lines(
+    caller: Caller, fill: Fill, job: Fields, lines: Iterable[Line], report: Callable[[int], None]
+) -> Operation[None]:
+    """Like `load_lines`, for a job's batch. Equal lines are numbered, so a later run may change their order."""
+    source = _Input(lines, {})
+    for chunk in source.chunks(limit("chunk_jobs")):
+        jobs = [{"kind": job["kind"], "payload": payload} for payload, _digest in chunk.lines]
+        jobs = [{**job, **each, "batch_id": fill.batch_id, "fill": str(fill.take_key(each))} for each in jobs]
+        for number, result in zip(chunk.numbers, (yield from create_prepared(caller, jobs)), strict=True):
+            if isinstance(result, ToolError):
+                raise _name_line(result, number)
+        report(chunk.end)
+    if source.error:
+        raise source.error
 
 
 def _name_line(error: CallError, number: int) -> CallError:

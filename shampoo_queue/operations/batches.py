@@ -4,24 +4,28 @@ The scripts are in `lua/batches/`. A job joins a batch through the option `batch
 """
 
 import json
+import re
 import secrets
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import cast
+from typing import Any, Literal, cast
 
 from shampoo_queue.contract import BatchInfo, BatchListResult, safe_name
 from shampoo_queue.contract import limit as get_limit
-from shampoo_queue.contract.errors import JobNotFound
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.contract.option_types import Duration, to_seconds
+from shampoo_queue.contract.results import BatchResult, BatchResultsResult
 from shampoo_queue.contract.states import BATCH_STATUSES, BatchStatus
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import ScriptArgs, check_fence, check_integer, check_name, new_id
 from shampoo_queue.operations.calls.caller import Caller, Operator
+from shampoo_queue.operations.calls.from_job import check_claim, drop_claim, require_fence
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.jobs import waiting
 from shampoo_queue.operations.jobs.creation import derive_id
+from shampoo_queue.operations.jobs.filling import Opening
 from shampoo_queue.operations.queries import paging
 from shampoo_queue.operations.queries.paging import ListingStep, clamp, encode_cursor, fill_page
 from shampoo_queue.operations.queries.scope import Scope, check_choice, check_filters, run_query
@@ -30,6 +34,7 @@ from shampoo_queue.storage.codec import decode_datetime, decode_hash, decode_int
 from shampoo_queue.storage.protocol import Operation
 
 _AS_PRINCIPAL = ""
+_RESULTS_CURSOR = re.compile("[0-9]{1,15}")
 _COUNTS = ("total", "pending", "failed", "skipped", "skipped_pending", "skipped_failed", "deleted_failures")
 
 
@@ -57,6 +62,7 @@ def _decode_fields(row: Sequence[bytes]) -> Fields:
         "cancelled_by": stored.get("cancelled_by", ""),
         "incomplete": "incomplete" in stored,
         "clearing": "clearing" in stored,
+        "reason": stored.get("reason", ""),
         "rate": float(f"{rate:.4g}"),
         "seconds_left": seconds_left,
         "created_at": decode_datetime(stored["created_at"]),
@@ -72,13 +78,35 @@ def decode_batch(row: Sequence[bytes]) -> BatchInfo:
 
 class _BatchScript(ToolScript[BatchInfo]):
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        _effect, row = reply
+        _effect, row, *_opening = reply
         return _decode_fields(row)
 
 
 class _Create(_BatchScript):
+    def validate(self, arguments: Any) -> dict[str, Any]:
+        return check_claim(super().validate(arguments), arguments)
+
+    def identify(self, arguments: Fields) -> Fields:
+        return drop_claim(arguments)
+
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return (new_id(), arguments.get("project", ""), arguments["name"])
+        name, project = arguments["name"], arguments.get("project", "")
+        if "from_job" not in arguments:
+            return (new_id(), project, name)
+        require_fence(arguments)
+        # The claim is the opener, so that a repeated call continues its opening.
+        return _encode_opening(name, project, arguments["from_job"], arguments["fence"], "", arguments["fence"])
+
+    def continuation(self, arguments: Fields, reply: Reply) -> ScriptArgs | None:
+        if reply[0] != b"unchanged":
+            return None
+        return self.encode({**arguments, "project": decode_text(reply[1])})
+
+
+def _encode_opening(name: str, project: str, job_id: str, fence: str, step: str, opener: str) -> ScriptArgs:
+    identity = json.dumps([job_id, project, name, step, 0])  # stored batches have their IDs from exactly this text
+    batch_id = derive_id(f"\n{identity}")  # a job's `id_seed` cannot have a newline, so no job can take this ID
+    return (batch_id, project, name, encode_id(job_id), fence, opener, secrets.token_hex(16))
 
 
 class _Close(_BatchScript):
@@ -92,13 +120,21 @@ SCRIPTS = [CREATE, CLOSE]
 
 
 def create_batch(
-    caller: Caller, name: str, *, project: str | None = None, request_id: str | None = None
+    caller: Caller,
+    name: str,
+    *,
+    project: str | None = None,
+    from_job: str | None = None,
+    fence: int | None = None,
+    request_id: str | None = None,
 ) -> Operation[BatchInfo]:
     """Create an open batch. Add jobs with the option `batch_id`, and then call `batch_close`.
 
     Args:
-        name: A label of up to 128 characters. It need not be unique: each call creates a new batch.
-        project: The project of its jobs. Defaults to the client's `project`. `""` means untagged.
+        name: A label of up to 128 characters. Without `from_job`, each call creates a new batch.
+        project: The project of its jobs. Defaults to that of `from_job`, or else the client's. `""` means untagged.
+        from_job: The claimed job that fills the batch, with the claim's `fence`. Each of its runs gets the same batch
+            for a name. Pass both to `enqueue` too.
 
     Raises:
         Denied: The caller is not a conductor or has no explicit grant for the project.
@@ -110,38 +146,58 @@ def create_batch(
         >>> client.batch_close(batch.batch_id).pending
         1
     """
-    if project is None:
+    if project is None and from_job is None:
         project = caller.find_default_project()
-    return caller.with_setup(CREATE.run(caller, {"name": name, "project": project}, request_id=request_id), [project])
+    arguments = {"name": name, "project": project, "from_job": from_job, "fence": fence}
+    return caller.with_setup(CREATE.run(caller, arguments, request_id=request_id), [project])
 
 
-@remote("batches.fill.v1", "batch_create")
 def open_for_job(
-    caller: Caller, name: str, project: str, job_id: str, fence: int, step: str, occurrence: int
-) -> Operation[tuple[BatchInfo, str]]:
-    """Return the batch that a running job fills, and the secret of its `Fill`. Both are the same in each run.
+    caller: Caller, name: str, project: str, job_id: str, fence: int, step: str, opener: int
+) -> Operation[tuple[BatchInfo, Opening]]:
+    """Open the batch that a running job fills, which is the same in each run.
 
     The errors are those of `batch_create`, and the two below.
 
     Args:
         step: The name of the `Job.step` that opens it, or an empty string.
-        occurrence: How many batches with this name and project the run has opened before, in that step.
+        opener: Tells the run's openings apart. Each must name the jobs of the earlier ones.
 
     Raises:
         JobNotFound: The job is missing or outside the caller's grants.
         LeaseExpired: The fence is not that of the job's current run.
     """
+    batch, secret, number = yield from _open_for_job(caller, name, project, job_id, fence, step, opener)
+    return batch, Opening(secret, number, is_closed=batch.status != "open" and not batch.cancelled)
+
+
+@remote("batches.fill.v1", "batch_create")
+def _open_for_job(
+    caller: Caller, name: str, project: str, job_id: str, fence: int, step: str, opener: int
+) -> Operation[tuple[BatchInfo, str, int]]:
     CREATE.validate({"name": name, "project": project})
-    check_integer("occurrence", occurrence, 0, 2**53)
-    identity = json.dumps([job_id, project, name, check_name("step", step, empty=True), occurrence])
-    batch_id = derive_id(f"\n{identity}")  # a job's `id_seed` cannot have a newline, so no job can take this ID
-    arguments = (batch_id, project, name, encode_id(job_id), check_fence(fence), secrets.token_hex(16))
-    _effect, row, secret = yield from caller.run_script("batch_create", *arguments)
-    return decode_batch(row), secret.decode()
+    check_integer("opener", opener, 0, 2**53)
+    check_name("step", step, empty=True)
+    arguments = _encode_opening(name, project, job_id, check_fence(fence), step, f"{fence} {opener}")
+    _effect, row, secret, number = yield from caller.run_script("batch_create", *arguments)
+    return decode_batch(row), secret.decode(), number
+
+
+@remote("batches.close_filled.v1", "batch_close")
+def close_filled(
+    caller: Caller, batch_id: str, opening: int, action: Literal["close", "close_own", "announce"]
+) -> Operation[BatchInfo]:
+    """Close a batch for its filler, unless that has opened it again since. `batch_close.lua` describes the actions."""
+    number = str(check_integer("opening", opening, 0, 2**53))
+    _effect, row = yield from caller.run_script("batch_close", _AS_PRINCIPAL, encode_id(batch_id), action, number)
+    return decode_batch(row)
 
 
 def close_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
     """Close a batch, so that it ends once none of its jobs is pending. Closing it again changes nothing.
+
+    If a job fills it, and its latest run has not named all the jobs of its earlier runs, the batch and that job are
+    cancelled instead. The result's `reason` then says so.
 
     Raises:
         Denied: The caller may not create jobs in the batch's project.
@@ -209,21 +265,48 @@ def list_follow_ups(scope: Scope, batch_id: str) -> Operation[list[str]]:
 ResultRow = tuple[str, str, str, str, str]
 
 
-@remote("batches.results.v1", "job_get")
-def read_results(scope: Scope, batch_id: str, cursor: int = 0) -> Operation[tuple[list[ResultRow], int]]:
+@remote("batches.results.v1", "batch_results")
+def read_results(
+    scope: Scope, batch_id: str, cursor: int = 0, count: int = get_limit("chunk_jobs")
+) -> Operation[tuple[list[ResultRow], int]]:
     """Return a page of the batch's jobs that have a result, oldest first, and the next cursor, which is 0 at the end.
 
     Raises:
         JobNotFound: Retention has deleted one of those jobs.
     """
     check_integer("cursor", cursor, 0, 2**53)
-    gone, cursor, rows = yield from run_query(scope, "batch_results", encode_id(batch_id), str(cursor))
+    check_integer("count", count, 1, get_limit("chunk_jobs"))
+    gone, cursor, rows = yield from run_query(scope, "batch_results", encode_id(batch_id), str(cursor), str(count))
     if gone:
         raise JobNotFound(
             f"retention has deleted {gone:,} of the results of batch {batch_id}: "
             "read them in a job with after=[batch], which keeps them"
         )
     return [cast(ResultRow, tuple(map(decode_text, row))) for row in rows], cursor
+
+
+def list_results(
+    scope: Scope, batch_id: str, *, limit: int = get_limit("list_default"), cursor: str | None = None
+) -> Operation[BatchResultsResult]:
+    """Return one page of the results of a batch's completed jobs, oldest first. Continue until its `cursor` is empty.
+
+    Args:
+        limit: The page size, clamped to 1..100. A page also ends after 1 MiB.
+        cursor: The previous page's cursor.
+
+    Raises:
+        BatchNotFound: The batch is missing or outside the caller's grants.
+        JobNotFound: Retention has deleted one of the results.
+    """
+    if cursor and not (isinstance(cursor, str) and _RESULTS_CURSOR.fullmatch(cursor)):
+        raise InvalidArgument("invalid cursor: pass the one that the previous page returned")
+    size = clamp("limit", limit, get_limit("list_max"))
+    rows, position = yield from read_results(scope, batch_id, int(cursor or 0), size)
+    results = [
+        BatchResult(job_id=job_id, kind=kind, result=result or None, result_ref=ref or None, reason=reason or None)
+        for job_id, kind, result, ref, reason in rows
+    ]
+    return BatchResultsResult(results=results, cursor=str(position or ""))
 
 
 @remote("batches.list.v1", "batch_list")

@@ -20,7 +20,7 @@ from shampoo_queue.contract import (
     validate_arguments,
 )
 from shampoo_queue.contract.errors import InvalidArgument, ToolError, UnknownTool
-from shampoo_queue.contract.results import JobEnqueueResult, JobRetryResult, JobStateResult, QuorumResult
+from shampoo_queue.contract.results import JobRetryResult, JobStateResult, QuorumResult
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations import batches, lanes
 from shampoo_queue.operations.calls.arguments import ScriptArgs, cut_detail, encode_reason, encode_value, new_id
@@ -41,20 +41,6 @@ _AS_PRINCIPAL = ""
 _MAX_DETAIL_BYTES = 65_536
 # For each outcome, the arguments of `job_finish` that would have no effect, and are therefore rejected.
 _UNUSED = {"completed": ("error", "reason", "delay_seconds"), "failed": ("delay_seconds",), "released": ("result_ref",)}
-
-
-class _Enqueue(ToolScript[JobEnqueueResult]):
-    creates_job = True
-
-    def validate(self, arguments: Any) -> dict[str, Any]:
-        return creation.validate_job(super().validate(arguments))
-
-    def encode(self, arguments: Fields) -> ScriptArgs:
-        return creation.ENQUEUE.encode(arguments)
-
-    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobEnqueueResult:
-        job = creation.CREATE.build_result(arguments, reply, request_id)
-        return JobEnqueueResult(**dict(job), duplicate=job.meta.duplicate)
 
 
 class _Finish(outcomes.FinishScript):
@@ -126,7 +112,7 @@ class _SetParticipant(_ChangeQuorum):
         return (_AS_PRINCIPAL, encode_id(arguments["quorum_id"]), action, arguments["principal"])
 
 
-ENQUEUE = _Enqueue("job_enqueue", JobEnqueueResult, "job_create")
+ENQUEUE = creation.ENQUEUE_TOOL
 FINISH = _Finish("job_finish", JobStateResult, "finish_and_claim")
 DEFER = _Finish("job_defer", JobStateResult, "finish_and_claim")
 CANCEL = _Cancel("job_cancel", JobStateResult)
@@ -225,6 +211,7 @@ QUERIES: dict[str, Callable[..., Operation[ToolReply | Fields]]] = {
     "job_get": _get_job,
     "batch_get": _get_batch,
     "batch_list": batches.list_batches,
+    "batch_results": batches.list_results,
     "lane_get": lanes.get_lane,
     "job_log": logs.job_log,
     "job_load": values.load,

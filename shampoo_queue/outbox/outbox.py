@@ -312,7 +312,7 @@ def _build_columns(job: PendingJob) -> dict[str, Any]:
         "job_id": job.job_id,
         "task": to_ascii(job.name),
         "job": job.encode(),
-        "batch_id": job.batch_id and encode_id(job.batch_id),
+        "batch_id": job.held_batch_id and encode_id(job.held_batch_id),
         "waits_for": BATCH if job.closes_batch else waits_for,
     }
 

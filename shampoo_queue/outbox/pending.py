@@ -10,8 +10,10 @@ from pydantic import AwareDatetime, BaseModel, Field
 from shampoo_queue.client import Client
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError, InvalidArgument, JobNotFound, RequestRejected
+from shampoo_queue.operations.batches import close_filled
 from shampoo_queue.operations.calls.arguments import encode_payload, new_id
 from shampoo_queue.operations.jobs.creation import CREATE, derive_id, simplify_options
+from shampoo_queue.operations.jobs.filling import find_checking_batch
 from shampoo_queue.operations.outbox import SeededJob, create_seeded
 
 MIN_TTL_SECONDS = 0.001
@@ -39,8 +41,9 @@ class PendingJob(BaseModel):
     project: str | None = None  # None for that of its lane or batch, or else the sender's
     lane_id: str | None = None
     context: str = ""  # see `EnqueueHooks.export_context`
-    fill: str = ""  # the key of a job that a job creates for a batch; see `Fill`
+    fill: str = ""  # the key of a job that a job creates for a batch; see `FillKey`
     closes_batch: bool = False  # if true, this is no job, but the request to close the batch in `options`
+    opening: int | None = None  # for such a request from the batch's filler, the number of its `Opening`
 
     @classmethod
     def prepare(
@@ -64,9 +67,10 @@ class PendingJob(BaseModel):
         return cls(**job, run_at=run_at, options=options, context=context)
 
     @classmethod
-    def prepare_close(cls, batch_id: str) -> Self:
+    def prepare_close(cls, batch_id: str, opening: int | None = None) -> Self:
         """Return the request to close a batch."""
-        return cls(kind="batch_close", payload="", run_at=None, options={"batch_id": batch_id}, closes_batch=True)
+        options = {"batch_id": batch_id}
+        return cls(kind="batch_close", payload="", run_at=None, options=options, closes_batch=True, opening=opening)
 
     @property
     def job_id(self) -> str:
@@ -82,6 +86,11 @@ class PendingJob(BaseModel):
     def batch_id(self) -> str:
         """The ID of its batch, or an empty string."""
         return str(self.options.get("batch_id", ""))
+
+    @property
+    def held_batch_id(self) -> str:
+        """The ID of the batch whose close must wait for this job, because it joins that or is checked at its close."""
+        return self.batch_id or find_checking_batch(self.fill)
 
     @property
     def parents(self) -> list[str]:
@@ -162,10 +171,17 @@ def create_jobs(client: Client, jobs: Sequence[PendingJob], duplicates: dict[str
     return errors
 
 
+def _close_batch(client: Client, close: PendingJob) -> None:
+    if close.opening is None:
+        client.batch_close(close.batch_id)
+    else:
+        client.execute(close_filled(client.caller, close.batch_id, close.opening, "close"))
+
+
 def _call(client: Client, jobs: Sequence[PendingJob]) -> list[Any]:
     try:
         if jobs[0].closes_batch:
-            client.batch_close(jobs[0].batch_id)
+            _close_batch(client, jobs[0])
             return [None]
         seeded = [job.to_seeded(client) for job in jobs]
         return client.execute(create_seeded(client.caller, seeded), [job.arguments["project"] for job in seeded])

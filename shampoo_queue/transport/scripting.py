@@ -25,6 +25,8 @@ log = SafeLogger("shampoo_queue")
 
 MODES = ("auto", "functions", "evalsha")
 FALLBACK_SECONDS = 60.0
+# A full server refuses these scripts before they run. Each has a twin, which serves a call that needs no room.
+_WHEN_FULL = {"job_create": "job_create_when_full", "batch_create": "batch_create_when_full"}
 
 
 class Scripting:
@@ -69,7 +71,7 @@ class Scripting:
         return Call(request, script, data, deadline, outcome_unknown=request.unanswered, as_function=as_function)
 
     def repair(self, call: Call) -> bool:
-        """If a call failed for lack of its script or command, prepare it for an immediate retry and return True."""
+        """If a call failed for lack of its script, command or memory, prepare it for a retry now and return True."""
         if not (call.script and isinstance(call.request, ScriptCall)):
             return False
         code = error_code(call.reply)
@@ -78,6 +80,12 @@ class Scripting:
             call.sent = False
             if call.as_function or (call.writes and not call.request.is_probe):
                 self._request_cli(call.as_function)
+            return True
+        if code == "OOM" and call.script.name in _WHEN_FULL and not call.request.is_probe:
+            script = call.script = call.script.library.scripts[_WHEN_FULL[call.script.name]]
+            command = ("FCALL", script.function) if call.as_function else ("EVALSHA", script.sha)
+            call.data = self._encode(call.request, command)
+            call.load_script = call.load_denied = call.sent = False
             return True
         if code == "NOSCRIPT" and call.load_denied:
             call.data = self._encode(call.request, ("EVAL", call.script.text))

@@ -124,6 +124,7 @@ def test_repair_restores_what_links_a_batch_to_its_filler_duplicates_and_results
     queue.command("DEL", queue.key("dependents", filler), queue.key("dependents", holder))
     queue.command("DEL", queue.key("batch_jobs", batch_id, "results"))
     queue.command("HSET", queue.key("batch_fill", "gone"), "id", "")
+    queue.command("ZADD", queue.key("batch_named", "gone"), 1, "id")
     assert codes(admin.doctor(queue.shampoo, repair=True)) == {"index_missing", "index_stale"}
     assert len(client.execute(read_results(client.caller, batch_id))[0]) == 1
     assert queue.problems() == []

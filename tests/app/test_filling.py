@@ -7,41 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from shampoo_queue import App, Batch, current_job
-from shampoo_queue.contract.errors import BatchClosed, LeaseExpired, QuotaExceeded
+from shampoo_queue.contract.errors import LeaseExpired, QuotaExceeded
 from shampoo_queue.operations.batches import open_for_job
 from shampoo_queue.operations.jobs.filling import Fill
 from shampoo_queue.worker.inline import InlineWorker
+from tests.app.filling import Pipeline, fail_first_run, list_statuses
 from tests.support.cli import Cli
 from tests.support.queue import Clock, Queue
 from tests.support.retention import prune_jobs, set_retention
-
-
-def fail_first_run(is_due: bool = True) -> None:
-    if is_due and current_job().attempts == 1:
-        raise ConnectionError("the storage did not answer")
-
-
-class Pipeline:
-    """Jobs that record their runs."""
-
-    def __init__(self, app: App) -> None:
-        self.pages: list[int] = []
-        self.combined: list[list[object]] = []
-
-        @app.job
-        def page(number: int) -> int:
-            self.pages.append(number)
-            return number
-
-        @app.job
-        def combine(batch_id: str) -> None:
-            self.combined.append(list(app.batch_handle(batch_id).results()))
-
-        self.page, self.combine = page, combine
-
-
-def list_statuses(app: App) -> list[str]:
-    return [batch.status for batch in app.client.batches().batches]
 
 
 @pytest.mark.parametrize("stop", range(5))
@@ -68,7 +41,7 @@ def test_next_run_continues_wherever_the_first_stopped(connected: App, queue: Qu
         [[1, 2, 1, 1]],
         ["completed"],
     )
-    assert not [key for key in queue.snapshot() if ":batch_fill:" in key]
+    assert not [key for key in queue.snapshot() if ":batch_fill:" in key or ":batch_named:" in key]
 
 
 def test_async_job_and_its_tasks(app: App, inline: InlineWorker) -> None:
@@ -123,38 +96,20 @@ def test_order_of_a_set_is_no_change_of_the_argument(app: App, inline: InlineWor
     assert ran == [[{0, 8, 16}, {1}]]
 
 
-def test_batch_is_identified_by_its_job_name_project_and_occurrence(app: App, inline: InlineWorker) -> None:
+def test_batch_is_identified_by_its_job_name_project_and_step(app: App, inline: InlineWorker) -> None:
     runs: list[dict[object, str]] = []
 
     @app.job
     def split() -> None:
         calls = [("a", None), ("b", None), ("a", "acme")][:: 1 if current_job().attempts == 1 else -1]
         ids: dict[object, str] = {call: app.batch(call[0], project=call[1]).batch_id for call in calls}
-        runs.append(ids | {"again": app.batch("a", project="default").batch_id})
+        runs.append(ids | {"in a step": current_job().step("s", lambda: app.batch("a", project="default").batch_id)})
         fail_first_run()
 
     for _ in range(2):
         split.enqueue().result()
     assert (runs[0], runs[2]) == (runs[1], runs[3])
     assert len({*runs[0].values(), *runs[2].values(), app.batch("a").batch_id, app.batch("a").batch_id}) == 10
-
-
-def test_changed_argument_makes_a_new_job_even_in_a_batch_that_has_ended(app: App, inline: InlineWorker) -> None:
-    jobs = Pipeline(app)
-
-    @app.job
-    def split() -> str:
-        attempt = current_job().attempts
-        with app.batch("document") as batch:
-            jobs.page.options(batch=batch, priority=attempt).enqueue_many([(0,), (attempt,)])
-        fail_first_run()
-        assert batch.info().status == "running"
-        return batch.batch_id
-
-    batch = app.batch_handle(split.enqueue().result())
-    assert (batch.wait().status, list(batch.results())) == ("completed", [0, 1, 2])
-    with pytest.raises(BatchClosed):
-        jobs.page.options(batch=batch).enqueue(3)
 
 
 def test_jobs_that_retention_deleted_between_the_runs_are_not_created_again(connected: App, queue: Queue) -> None:
@@ -243,7 +198,7 @@ def test_another_tenant_cannot_take_or_probe_the_key_of_a_job(queue: Queue) -> N
     owner.enqueue(kind="split", project="owner")
     claim = owner.job_claim()
     batch, _ = owner.execute(open_for_job(owner.caller, "b", "owner", claim.job_id, claim.fence or 0, "", 0))
-    job = {"kind": "k", "fill": Fill(batch.batch_id, claim.fence or 0).take_key({"kind": "k"})}
+    job = {"kind": "k", "fill": str(Fill(batch.batch_id, claim.fence or 0).take_key({"kind": "k"}))}
     clients = (other, owner, other, owner)
     job_ids = [client.create_many([job | {"project": client.principal}])[0].job_id for client in clients]
     assert (len(set(job_ids)), job_ids[1]) == (3, job_ids[3])

@@ -133,7 +133,9 @@ def test_every_error_has_its_message_and_writes_nothing(queue: Queue, clock: Clo
     for code, call in failing_calls(queue, clock).items():
         error = rejected(queue, code, call)
         error_type = ERRORS_BY_CODE[code]
-        messages = {f"{error_type.base_message}: {detail}" for detail in error_type.details.values()}
+        # These two are only for a call that a job makes.
+        details = [text for keyword, text in error_type.details.items() if keyword not in ("from_job", "filled")]
+        messages = {f"{error_type.base_message}: {detail}" for detail in details}
         message = error.message.replace(f"{error.parent_id} ", "") if isinstance(error, ParentFailed) else error.message
         assert message in (messages or {error_type().message})
 

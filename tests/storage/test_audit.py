@@ -18,6 +18,7 @@ __all__ = ["sample", "sample_cache"]
 # A consistent profile at rest has none of these.
 TRANSIENT = {
     "batch_fill",  # only until the job that fills the batch has completed
+    "batch_named",  # likewise
     "cli",  # only without Functions
     "damaged",
     "ended_parents",

@@ -12,7 +12,7 @@ Families = Mapping[str, Mapping[str, Any]]
 ENDED = ("completed", "failed")
 LISTED_FIELDS = read_fields((scripts.folder() / "engine/store/batches.lua").read_text("utf-8"), "`batch`")
 TEXT_FIELDS = {"name", "project", "created_by", "status", "digest", "watchers", "reviving", "filler", "cancelled_for"}
-TEXT_FIELDS |= {"cancelled_by", "follow_ups"}
+TEXT_FIELDS |= {"cancelled_by", "follow_ups", "opened_by"}
 
 
 def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool]) -> Iterator[str]:
@@ -58,6 +58,8 @@ def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool
     for batch_id in families["batch_fill"]:
         if "filler" not in batches.get(batch_id, {}):
             yield f"batch_fill:{batch_id} will never be deleted"
+    for batch_id in families["batch_named"].keys() - batches.keys():
+        yield f"batch_named:{batch_id} will never be deleted"
     if batches and "batches_due" not in families["profile"].get("", {}):
         yield "the profile has batches, but no batches_due"
 

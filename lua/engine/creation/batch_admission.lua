@@ -2,6 +2,7 @@
 local Auth = require('lib.auth')
 local Batches = require('engine.store.batches')
 local Codec = require('lib.codec')
+local Filling = require('engine.creation.filling')
 
 local call = redis.call
 -- How many of a project's queues, and of their leases, one call reads in search of a batch's running jobs.
@@ -58,10 +59,10 @@ local function may_have_running_job(ctx, batch)
 end
 
 -- Returns the batch if it takes jobs, or nil and an error. It does while it is open, or while one of its jobs runs.
--- Until it is cancelled, it also takes them from its filler. `filler` is the ID of the job that calls, if known.
+-- Its filler may add jobs only until it is full. `filler` is the ID of the job that calls, if known.
 function BatchAdmission.find(ctx, batch_id, filler)
   local known = ctx.batches and ctx.batches[batch_id]
-  if known and known.takes_jobs then
+  if known and known.takes_jobs and not filler then
     return known
   end
   -- Read the wildcard grant, which the authentication of a create skips.
@@ -73,6 +74,9 @@ function BatchAdmission.find(ctx, batch_id, filler)
     return nil, problem
   end
   if filler and filler == batch.filler and not batch.cancelled then
+    if Filling.is_full(batch) then
+      return nil, 'BATCH_CLOSED filled'
+    end
     return batch
   end
   if batch.takes_jobs == nil then

@@ -1,24 +1,57 @@
 -- Lets a job fill a batch in a way that is safe to repeat. That job is the batch's `filler`.
 --
--- The client derives the batch's ID from the filler, and gives each job a key that is the same in every run. The hash
--- `batch_fill:<batch ID>` maps each key to the result of its create: the job's ID, or `=<ID>` for a duplicate. It
--- outlasts the jobs, which retention may delete between two runs. batch_parents.lua deletes it in the end.
+-- The batch's ID derives from the filler (see batch_opening.lua), and each job has a key that is the same in every run.
+-- The hash `batch_fill:<batch ID>` maps each key to the result of its create: the job's ID, or `=<ID>` for a duplicate.
+-- It outlasts the jobs, which retention may delete between two runs. batch_parents.lua deletes it in the end.
 --
 -- But if retention deletes a job that has only failed with a parent, its key goes too, and the next run recreates it.
 -- That is not so for a batch's job: its result would be out of order, and its batch reports the loss by failing.
+--
+-- A run must not mix its jobs with other jobs of an earlier run. So the batch numbers its openings, and the sorted set
+-- `batch_named:<batch ID>` scores each required key by the latest opening that has named it. A key is optional if a
+-- later run may rightly skip it, as it does in a finished step. A batch from schema 10 has no numbers, and no check.
+--
+-- A job's `entry` has these fields:
+--   batch, key            where the job is remembered
+--   result                that of an earlier create, if any
+--   opening               the number of the opening that names the job now, or 0
+--   is_required           whether each later opening must name it too
 local Auth = require('lib.auth')
 local Batches = require('engine.store.batches')
+local Dependencies = require('engine.store.dependencies')
 local Records = require('engine.store.records')
+local int = require('lib.codec').int
 
 local call = redis.call
 local COMMITTED = '0' -- in place of a fence, for a job from an outbox
-local SECRET_FIELD = 'secret'
 local Filling = {}
 
 -- Whether `fence` is that of the job's current run. A run that has lost its lease must not add to the batch, because
 -- the queue may have cancelled the batch or forgotten its jobs since.
-function Filling.is_current_run(ctx, job, fence)
+local function is_current_run(ctx, job, fence)
   return job and job.fence == fence and Records.has_live_lease(ctx, job)
+end
+
+-- Returns the job whose claim makes a call, or nil and an error.
+function Filling.read_claimed(ctx, job_id, fence)
+  local job = Records.read_visible(ctx, job_id)
+  if not job then
+    return nil, 'JOB_NOT_FOUND from_job'
+  end
+  if not is_current_run(ctx, job, fence) then
+    return nil, 'LEASE_EXPIRED from_job'
+  end
+  return job
+end
+
+-- Whether a batch has been closed with all its jobs, and not only by a cancellation.
+function Filling.is_full(batch)
+  return batch.closed_at and not batch.incomplete
+end
+
+local function read_entry(ctx, batch, key, opening, is_required)
+  local result = call('HGET', Batches.fill_key(ctx, batch), key)
+  return { batch = batch, key = key, result = result, opening = opening, is_required = is_required }
 end
 
 -- Returns the batch if the caller may fill it, or nil and an error. Returns neither for a batch that the caller cannot
@@ -29,54 +62,117 @@ local function check(ctx, batch_id, fence)
   if not (batch and ctx.conductor and Auth.granted(ctx, batch.project)) then
     return nil
   end
-  -- An outbox may send a job after the run that committed it has ended, even after the filler has completed.
+  -- An outbox may send a job after the run that committed it has ended, even after the filler has completed. The check
+  -- at the close still needs it then.
   if fence == COMMITTED then
-    return batch.filler and batch
+    return (batch.filler or not batch.closed_at) and batch
   end
-  if not Filling.is_current_run(ctx, batch.filler and Records.read(ctx, batch.filler), fence) then
+  if not is_current_run(ctx, batch.filler and Records.read(ctx, batch.filler), fence) then
     return nil, 'LEASE_EXPIRED'
   end
   return batch
 end
 
--- Checks a new job's option `fill`, which is `<batch ID> <fence> <key>`. Returns a table with the batch's `filler` and
--- the `result` of an earlier create, if any. Otherwise returns what `check` does.
-function Filling.find(ctx, option)
-  local run, key = option:match('^(%S* %S*) (.*)')
+-- Reads the option `fill`, with which a client names the batch: `<batch ID> <fence> <key> <opening> <need>`. The need
+-- is 'required' or 'optional'. An outbox row from schema 10 ends with the key.
+local function find_in_named_batch(ctx, option)
+  local run, key, opening, need = option:match('^(%S+ %S+) (%S+) ?(%d*) ?(%l*)$')
   if not run then
     return nil, 'INVALID_ARGUMENT options'
   end
   if not (ctx.fill and ctx.fill.run == run) then
-    local batch_id, fence = run:match('(%S*) (%S*)')
-    local batch, problem = check(ctx, batch_id, fence)
+    local batch, problem = check(ctx, run:match('(%S+) (%S+)'))
     ctx.fill = { run = run, batch = batch, problem = problem }
   end
-  local batch = ctx.fill.batch
-  if not batch then
+  if not ctx.fill.batch then
     return nil, ctx.fill.problem
   end
-  local hash = Batches.fill_key(ctx, batch)
-  return { batch_id = batch.id, filler = batch.filler, hash = hash, key = key, result = call('HGET', hash, key) }
+  return read_entry(ctx, ctx.fill.batch, key, tonumber(opening) or 0, need == 'required')
 end
 
--- Returns the secret of the filler's first run. An outbox derives its jobs' IDs from it, so that each run knows them in
--- advance, and nobody else can take or probe them.
-function Filling.keep_secret(ctx, batch, secret)
-  local hash = Batches.fill_key(ctx, batch)
-  local earlier = call('HGET', hash, SECRET_FIELD)
-  if not earlier then
-    call('HSET', hash, SECRET_FIELD, secret)
+-- Returns the first batch that a new job joins or waits for, among those that `job` fills.
+local function find_own_batch(ctx, job, options)
+  local batch_ids = { options.batch_id }
+  for parent_id in Dependencies.parents(options) do
+    batch_ids[#batch_ids + 1] = parent_id
   end
-  return earlier or secret
+  for _, batch_id in ipairs(batch_ids) do
+    local batch = Batches.get(ctx, batch_id)
+    if batch and batch.filler == job.id and Auth.granted(ctx, batch.project) then
+      return batch
+    end
+  end
 end
 
-function Filling.remember(entry, result)
-  call('HSET', entry.hash, entry.key, result)
+-- Reads the option `claim` of the tool job_enqueue: `<job ID> <fence> <key> <'given' or 'default'>`. Sets
+-- `options.claim_project`.
+local function find_for_claim(ctx, options)
+  local job_id, fence, key, origin = options.claim:match('^(%S+) (%S+) (%S+) (%l+)$')
+  if not job_id then
+    return nil, 'INVALID_ARGUMENT options'
+  end
+  if not ctx.conductor then
+    return nil, 'DENIED role'
+  end
+  ctx.has_wildcard = Auth.granted(ctx, '*')
+  local job, problem = Filling.read_claimed(ctx, job_id, fence)
+  if not job then
+    return nil, problem
+  end
+  options.claim_project = job.project
+  local batch = find_own_batch(ctx, job, options)
+  if not batch then
+    return nil, origin == 'given' and 'INVALID_ARGUMENT key' or nil
+  end
+  return read_entry(ctx, batch, key, batch.opening, not Filling.is_full(batch))
+end
+
+-- Returns a new job's entry, or nil and an error. Returns neither for a job that no filler names. Writes nothing.
+function Filling.find(ctx, options)
+  if options.fill then
+    return find_in_named_batch(ctx, options.fill)
+  elseif options.claim then
+    return find_for_claim(ctx, options)
+  end
+end
+
+-- Whether a new job is one that the run which closed the batch should have named. batch_admission.lua refuses the jobs
+-- that would join the batch. This covers the others of its block, such as a follow-up with a changed argument.
+function Filling.comes_too_late(ctx, entry)
+  return entry.is_required
+    and Filling.is_full(entry.batch)
+    and not call('ZSCORE', Batches.named_key(ctx, entry.batch), entry.key)
+end
+
+-- Records that an opening has named a job. The outbox may send the job of an earlier opening after that of a later one.
+function Filling.mark_named(ctx, entry)
+  if entry.opening == 0 or Filling.is_full(entry.batch) then
+    return
+  end
+  local key = Batches.named_key(ctx, entry.batch)
+  if entry.is_required then
+    call('ZADD', key, 'GT', int(entry.opening), entry.key)
+  else
+    call('ZADD', key, 'XX', 'GT', int(entry.opening), entry.key)
+  end
+end
+
+-- Records the result of a create, for the filler's next run.
+function Filling.remember(ctx, entry, result)
+  if entry.batch.filler then
+    call('HSET', Batches.fill_key(ctx, entry.batch), entry.key, result)
+  end
+  Filling.mark_named(ctx, entry)
 end
 
 -- Lets retention find the entry of a new job that has parents, and is in no batch.
-function Filling.mark(ctx, entry, job_id)
-  call('HSET', ctx.prefix .. 'job:' .. job_id, 'fill_batch', entry.batch_id, 'fill_key', entry.key)
+function Filling.link(ctx, entry, job_id)
+  call('HSET', ctx.prefix .. 'job:' .. job_id, 'fill_batch', entry.batch.id, 'fill_key', entry.key)
+end
+
+-- Whether an earlier opening has named a job that the latest one has not.
+function Filling.has_leftovers(ctx, batch)
+  return batch.opening > 1 and call('ZCOUNT', Batches.named_key(ctx, batch), '-inf', '(' .. int(batch.opening)) > 0
 end
 
 return Filling

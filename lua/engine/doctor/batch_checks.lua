@@ -57,6 +57,13 @@ function BatchChecks.batch_fill(ctx, batch_id)
   end
 end
 
+function BatchChecks.batch_named(ctx, batch_id)
+  local key = Batches.named_key(ctx, { id = batch_id })
+  if call('EXISTS', ctx.prefix .. 'batch:' .. batch_id) == 0 and call('EXISTS', key) == 1 then
+    report(ctx, 'index_stale', key, 'has no batch', 'UNLINK')
+  end
+end
+
 -- Checks that a batch is readable and listed.
 function BatchChecks.batch(ctx, batch_id)
   local batch = Batches.get(ctx, batch_id)

@@ -31,6 +31,7 @@ local Checks = {
   batch = BatchChecks.batch,
   batch_counts = BatchChecks.batch_counts,
   batch_fill = BatchChecks.batch_fill,
+  batch_named = BatchChecks.batch_named,
   counted_job = BatchChecks.counted_job,
   listed_batch = BatchChecks.listed_batch,
 }

@@ -48,6 +48,9 @@ local function remove_filler(ctx, batch)
   end
   Batches.set(batch, { filler = false, waiter_fence = false, waiter_failed = false })
   call('UNLINK', Batches.fill_key(ctx, batch))
+  if batch.closed_at then -- otherwise its close may be in an outbox, and is still to be checked
+    call('UNLINK', Batches.named_key(ctx, batch))
+  end
 end
 
 -- Cancels a batch for good if its filler has started anew. Returns whether the job is still the batch's filler.

@@ -10,7 +10,8 @@ local MAX_TRACE_BYTES = 1024
 -- minimum and a maximum. The measure 'bytes' limits a string's length, and 'number' limits an integer's value.
 local OTHER_RULES = {
   lane_id = { 'bytes', 1, Limits.link * BYTES_PER_CHARACTER },
-  fill = { 'bytes', 1, 128 }, -- see filling.lua
+  fill = { 'bytes', 1, 160 }, -- see filling.lua
+  claim = { 'bytes', 1, 160 }, -- likewise
   project = { 'bytes', 1, Limits.project * BYTES_PER_CHARACTER },
   reason = { 'bytes', 1, Limits.reason * BYTES_PER_CHARACTER },
   error = { 'bytes', 0, Limits.error },

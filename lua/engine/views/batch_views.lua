@@ -35,6 +35,14 @@ local function measure_work(ctx, batch, completed)
   return batch.worked - batch.baseline_ended, math.max(MIN_MEASURED_MS, ctx.now - batch.baseline_at)
 end
 
+-- Returns why batch_close.lua has cancelled a batch in place of closing it.
+function BatchViews.describe_mismatch(batch)
+  return 'batch "'
+    .. batch.name
+    .. '" was cancelled, because it has jobs from an earlier run that this run did not name: '
+    .. 'choose the jobs in a step, or save them before you create the batch, and retry with --from-start'
+end
+
 -- Returns the names and values of a batch's fields, for `decode_batch` in operations/batches.py. Its rate is `recent`
 -- jobs in `recent_ms`.
 function BatchViews.row(ctx, batch)
@@ -48,6 +56,7 @@ function BatchViews.row(ctx, batch)
     stopping = stopping,
     failed = failed,
     clearing = batch.cancel_cursor and '1' or nil,
+    reason = batch.mismatched and BatchViews.describe_mismatch(batch) or nil,
     skipped_pending = Batches.count_awaited(ctx, batch, 'pending'),
     skipped_failed = Batches.count_awaited(ctx, batch, 'failed'),
     recent = recent,

@@ -72,7 +72,7 @@ def _key_checks(family: str, *parts: str) -> Iterator[IndexCheck]:
             yield IndexCheck(("listed_job", *parts), Entity(family, *parts).key)
     elif family in ("payload", "errors", "result", "values"):
         yield IndexCheck(("job_data", family, *parts), Entity("job", *parts).key)
-    elif family in ("batch", "batch_fill"):
+    elif family in ("batch", "batch_fill", "batch_named"):
         yield IndexCheck((family, *parts))
     elif family == "notes":
         yield IndexCheck(("notes", *parts), Entity("lane", *parts).key)

@@ -1,7 +1,9 @@
 """`shampoo tools` and `shampoo call`, both generated from the contract's tool table."""
 
 import json
+import os
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -13,7 +15,7 @@ from shampoo_queue.cli import streams, values
 from shampoo_queue.cli.invocation import Command, FilterOption, Group, SharedOption, current
 from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.cli.shared_options import caller_options, connect_client, parse_int, parse_whole_seconds, read_stdin
-from shampoo_queue.contract.errors import InvalidArgument, Unauthenticated, Unavailable, UnknownTool
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, Unauthenticated, Unavailable, UnknownTool
 from shampoo_queue.contract.strict_json import InvalidJson, load_document
 from shampoo_queue.contract.validation import describe_limits, non_null_schema
 from shampoo_queue.operations.tools import call_tool
@@ -24,6 +26,8 @@ from shampoo_queue.util.reading import BYTE_ORDER_MARK
 STDIN_LIMITS = {"payload": "payload", "result": "result", "result_ref": "result_ref", "text": "note", "value": "value"}
 # The tools whose project defaults to the connection's.
 CREATORS = ("job_create", "job_enqueue", "batch_create")
+# The tools that a claim can make. Under `shampoo work --exec`, that is the command's.
+FROM_JOB_TOOLS = ("job_enqueue", "batch_create")
 # The tools that act on a claim. The others accept --fence and ignore it.
 FENCED_TOOLS = ("job_complete", "job_release", "job_renew", "job_finish", "job_defer", "job_save", "job_load")
 METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean": "true|false"}
@@ -111,7 +115,7 @@ class ToolGroup(Group):
             callback=partial(_call_tool, tool),
             params=[
                 *(build_option(tool, name, _ARGUMENT_PREFIX) for name in names),
-                *_call_options(hide_fence=tool.name not in FENCED_TOOLS),
+                *_call_options(hide_fence=tool.name not in (*FENCED_TOOLS, *FROM_JOB_TOOLS)),
             ],
             help=f"{tool.summary}\n\n{tool.boundaries}\n\n{tool.lifecycle}",
         )
@@ -176,15 +180,22 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     # Leave the process ID out of the default holder name. A claim that is retried with --request-id runs in a new
     # process, but must have the same holder.
     holder = invocation.environment.holder or f"{socket.gethostname()[:100]}/cli"
+    has_own_project = invocation.environment.project is not None
     client = connect_client(options.get("project") if tool.name in (*CREATORS, "quorum_open") else None)
-    if tool.name in CREATORS and all(arguments.get(name) is None for name in ("project", "lane_id", "batch_id")):
-        arguments["project"] = client.project
-    # Pass the new job's project to `execute`, so that automatic setup can give the default principal access to it. If
-    # the call is denied, the error can also suggest a `shampoo init` command for that project.
-    projects = [arguments.get("project")] if tool.name in CREATORS else []
-    call = call_tool(client.caller, tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
+
+    def run(claim: dict[str, Any]) -> ToolResult:
+        fields = arguments | claim
+        is_placed = any(fields.get(name) is not None for name in ("project", "lane_id", "batch_id"))
+        if tool.name in CREATORS and not is_placed and (has_own_project or fields.get("from_job") is None):
+            fields["project"] = client.project
+        # Pass the new job's project to `execute`, so that automatic setup can give the default principal access to it.
+        # If the call is denied, the error can also suggest a `shampoo init` command for that project.
+        projects = [fields.get("project")] if tool.name in CREATORS else []
+        call = call_tool(client.caller, tool.name, fields, request_id=invocation.request_id, fence=fence, holder=holder)
+        return client.execute(call, projects)
+
     try:
-        result = client.execute(call, projects)
+        result = run_as_job(run) if tool.name in FROM_JOB_TOOLS and arguments.get("from_job") is None else run({})
     except Unavailable as error:
         if error.outcome_unknown and tool.writes:
             error.message += f"; the call may have succeeded: retry with --request-id '{error.request_id}'"
@@ -194,24 +205,39 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
             error.message += f": principal {contract.safe_name(client.principal)} is unknown or disabled"
             error.message += f" in {client.caller.location}; see 'shampoo principal list'"
         raise
-    _print_result(result, committed=tool.writes)
+    _print_result(result, committed=tool.writes, failed=tool.name == "batch_close" and bool(result["reason"]))
     if tool.name in _FOUND_FIELDS and not result[_FOUND_FIELDS[tool.name]]:
         invocation.note_nothing_found()
 
 
-def _print_result(result: ToolResult, *, committed: bool) -> None:
+def run_as_job[T](run: Callable[[dict[str, Any]], T]) -> T:
+    """Call a function with the `from_job` and `fence` that `shampoo work --exec` has given this command.
+
+    Outside of such a command, it gets neither. That is also so if the caller cannot see the job, as on another queue.
+    """
+    job_id, fence = os.environ.get("SHAMPOO_JOB_ID"), os.environ.get("SHAMPOO_JOB_FENCE")
+    if job_id and fence:
+        try:
+            return run({"from_job": job_id, "fence": parse_int(fence)})
+        except JobNotFound as error:
+            if not error.message.endswith(JobNotFound.details["from_job"]):
+                raise
+    return run({})
+
+
+def _print_result(result: ToolResult, *, committed: bool, failed: bool) -> None:
     meta = result.meta
     if current().meta:
         fields = {"request_id": meta.request_id, "fence": meta.fence, "replayed": meta.replayed}
         if meta.durability != "memory":
             fields["durability"] = meta.durability
-        emit({"result": result, "meta": fields}, committed=committed)
+        emit({"result": result, "meta": fields}, committed=committed, failed=failed)
         return
     if meta.fence is not None:
         streams.log(f"fence: {meta.fence}")
     if meta.replayed:
         streams.log("replayed: true")
-    emit(result, committed=committed)
+    emit(result, committed=committed, failed=failed)
 
 
 def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str, Any]:

@@ -81,8 +81,9 @@ def _create_once(caller: Caller, jobs: Sequence[Any]) -> Operation[list[JobCreat
         if isinstance(job, dict) and (fill := find_fill(job)):
             with suppress(InvalidArgument):  # the job gets this error again when it is validated
                 job["payload"] = encode_payload(job.get("payload"))
-                job["fill"] = fill.take_key(job)
-                keys.append((position, fill, job["fill"]))
+                key = fill.take_key(job)
+                job["fill"] = str(key)
+                keys.append((position, fill, key))
     results = yield from create_prepared(caller, jobs)
     for position, fill, key in keys:
         if isinstance(error := results[position], ToolError):

@@ -1,6 +1,7 @@
 """Create a job. `bulk` uses the same encoding."""
 
 import hashlib
+import json
 from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Any, Unpack
@@ -14,6 +15,7 @@ from shampoo_queue.contract import (
 )
 from shampoo_queue.contract.errors import InvalidArgument, ToolError
 from shampoo_queue.contract.options import JOB_OPTIONS
+from shampoo_queue.contract.results import JobEnqueueResult
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.contract.validation import validate_job_options
 from shampoo_queue.operations.calls.arguments import (
@@ -26,9 +28,10 @@ from shampoo_queue.operations.calls.arguments import (
     pack_options,
 )
 from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.from_job import check_claim, drop_claim, require_fence
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
-from shampoo_queue.operations.jobs.filling import Fill, check_key, find_fill
+from shampoo_queue.operations.jobs.filling import Fill, check_key, digest_job, encode_claim, find_fill
 from shampoo_queue.storage.protocol import Operation
 
 # Validates a whole chunk of results in one call, which takes half as long as validating them one by one.
@@ -101,6 +104,9 @@ def _encode_fields(job: Fields, trace: str) -> ScriptArgs:
         options = options | {"lane_id": encode_id(job["lane_id"])}
     if "fill" in job:
         options = options | {"fill": job["fill"]}
+    if "from_job" in job:
+        require_fence(job)
+        options = options | {"claim": encode_claim(job)}
     if trace:
         options = options | {"trace": trace}
     job_id = derive_id(job["id_seed"]) if "id_seed" in job else new_id()
@@ -134,6 +140,39 @@ class _Create(ToolScript[JobCreateResult]):
 CREATE = _Create(is_extension=False)
 # The same call, except that a worker may give the job more than the tool's five attempts.
 ENQUEUE = _Create(is_extension=True)
+
+
+class _EnqueueTool(ToolScript[JobEnqueueResult]):
+    creates_job = True
+
+    def validate(self, arguments: Any) -> dict[str, Any]:
+        job = super().validate(arguments)
+        payload = job.get("payload", "")
+        claim = {name: job.pop(name) for name in ("from_job", "fence", "key") if name in job}
+        fields = check_claim(validate_job(job) | claim, arguments)
+        if "from_job" in fields:
+            fields["default_key"] = digest_job({"kind": fields["kind"], "payload": _sort_members(payload)})
+        return fields
+
+    def identify(self, arguments: Fields) -> Fields:
+        return drop_claim(arguments)
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return ENQUEUE.encode(arguments)
+
+    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobEnqueueResult:
+        job = CREATE.build_result(arguments, reply, request_id)
+        return JobEnqueueResult(**dict(job), duplicate=job.meta.duplicate)
+
+
+def _sort_members(payload: Any) -> str:
+    """Return a payload as text that is the same whatever the order of its objects' members, which JSON leaves open."""
+    if isinstance(payload, str):
+        return payload
+    return json.dumps(json.loads(encode_payload(payload)), ensure_ascii=False, separators=(",", ":"), sort_keys=True)
+
+
+ENQUEUE_TOOL = _EnqueueTool("job_enqueue", JobEnqueueResult, "job_create")
 
 
 def job_create(
@@ -181,6 +220,9 @@ def enqueue(
     payload: str | dict[str, Any] | list[Any] | None = None,
     lane_id: str | None = None,
     request_id: str | None = None,
+    from_job: str | None = None,
+    fence: int | None = None,
+    key: str | None = None,
     **options: Unpack[JobOptions],
 ) -> Operation[JobCreateResult]:
     """Create a queued job with scheduling options. Rights, result and errors are those of `job_create`.
@@ -190,6 +232,9 @@ def enqueue(
         project: The job's project. Defaults to the lane's or batch's, or else the client's. `""` means untagged.
         payload: Text for the executor, or a dict or list to send as JSON. Up to 1 MiB of UTF-8.
         lane_id: The lane the job belongs to.
+        from_job: The claimed job that makes the call, with the claim's `fence`. Its project becomes the default. A job
+            that joins or follows one of its batches is created once, and `meta.duplicate` says if it existed.
+        key: What recognizes such a job, by default its kind and payload.
         **options: Any of [`JobOptions`][shampoo_queue.contract.JobOptions], such as `priority`, `delay_seconds` or
             `unique_key`.
 
@@ -198,6 +243,10 @@ def enqueue(
         >>> client.job(job.job_id).status
         'delayed'
     """
+    if from_job is not None or fence is not None or key is not None:
+        job = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project, **simplify_options(options)}
+        job |= {"from_job": from_job, "fence": fence, "key": key}
+        return caller.with_setup(ENQUEUE_TOOL.run(caller, job, request_id=request_id), [project])
     if project is None and lane_id is None and options.get("batch_id") is None:
         project = caller.find_default_project()
     arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
@@ -210,7 +259,7 @@ def enqueue(
 def _create_once(caller: Caller, arguments: Fields, options: Fields, fill: Fill) -> Operation[JobCreateResult]:
     key = fill.take_key(arguments)
     try:
-        return (yield from create(caller, arguments, options, None, is_extension=True, fill=key))
+        return (yield from create(caller, arguments, options, None, is_extension=True, fill=str(key)))
     except ToolError as error:
         fill.note_error(key, error)
         raise
@@ -226,7 +275,7 @@ def create(
     is_extension: bool = False,
     fill: str = "",
 ) -> Operation[JobCreateResult]:
-    """Create a job. `fill` is a key from `Fill.take_key`.
+    """Create a job. `fill` is the text of a `FillKey`.
 
     Empty options are left out. The call then has the same digest as a direct call of `job_create`, so it can be retried
     through that tool with the same request ID.

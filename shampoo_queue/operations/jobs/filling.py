@@ -4,57 +4,146 @@ The queue's side is in `lua/engine/creation/filling.lua`.
 """
 
 import hashlib
+import heapq
 import re
 import threading
-from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
-from shampoo_queue.contract.errors import InvalidArgument, ToolError
-from shampoo_queue.operations.jobs.running_step import current_step
+from shampoo_queue.contract.errors import BatchClosed, CallError, Internal, InvalidArgument, ToolError, Unavailable
+from shampoo_queue.operations.jobs.running_step import CallPath, current_call, current_step
 
-_KEY = re.compile(r"[0-9a-f-]{36} [0-9]{1,18} [0-9a-f]{32}\.[0-9]{1,18}")
+# An outbox row from schema 10 has no opening and no need.
+_KEY = re.compile(r"[0-9a-f-]{36} [0-9]{1,18} [0-9a-f]{32}\.[0-9]{1,18}( [0-9]{1,18} (required|optional))?")
 
 current_fill: ContextVar[Fill | None] = ContextVar("current_fill", default=None)  # that of the innermost `with` block
 
 
+class Opening(NamedTuple):
+    """What the queue tells a job that opens its batch."""
+
+    secret: str = ""  # the same in each run, and unknown to other projects; the IDs of jobs in an outbox derive from it
+    number: int = 0  # counts the batch's openings, or is 0 for a batch that is not checked
+    is_closed: bool = False  # whether an earlier opening has closed it
+
+
+class FillKey(NamedTuple):
+    """The name of one job. As text, it is the option `fill` of the scripts."""
+
+    batch_id: str
+    fence: int  # 0 for a job in an outbox, which stays valid when its run has ended
+    digest: str
+    occurrence: int
+    opening: int
+    is_required: bool  # whether each later opening must name it too
+    call: CallPath
+
+    def __str__(self) -> str:
+        return f"{self.stem} {self.opening} {'required' if self.is_required else 'optional'}"
+
+    @property
+    def stem(self) -> str:
+        """The part that is the same in each opening, apart from the fence."""
+        return f"{self.batch_id} {self.fence} {self.digest}.{self.occurrence}"
+
+
 class Fill:
-    """One run's filling of one batch. Threads may share it.
+    """One opening of a batch by its filler. Threads may share it.
+
+    Args:
+        call: The steps that enclose the batch.
+        refuse: Returns the exception for a job that comes after the batch's close, given the reason.
 
     Attributes:
-        secret: The same in each run, and unknown to other projects. The IDs of jobs in an outbox derive from it.
+        has_ended: Whether the block is over. A later run need not get as far as the jobs that follow it.
+        has_closed: Whether this opening has closed the batch, or asked an outbox to.
     """
 
-    def __init__(self, batch_id: str, fence: int, secret: str = "") -> None:
-        self.secret = secret
-        self._prefix = f"{batch_id} {fence} "
+    def __init__(
+        self,
+        batch_id: str,
+        fence: int,
+        opening: Opening | None = None,
+        call: CallPath = (),
+        refuse: Callable[[str], BaseException] = BatchClosed,
+    ) -> None:
+        self.batch_id = batch_id
+        self.opening = opening or Opening()
+        self.has_ended = False
+        self.has_closed = False
+        self._fence = fence
+        self._call = call
+        self._refuse = refuse
         self._lock = threading.Lock()
-        self._occurrences: Counter[str] = Counter()
-        self._rejected: dict[str, list[str]] = defaultdict(list)
+        # Both are by digest and call, so a step that is repeated names the same jobs again.
+        self._occurrences: Counter[tuple[str, CallPath]] = Counter()
+        self._freed: dict[tuple[str, CallPath], list[int]] = {}
 
-    def take_key(self, job: Mapping[str, Any]) -> str:
+    def take_key(self, job: Mapping[str, Any]) -> FillKey:
         """Return the key of the next occurrence of a job, whose payload is already encoded.
 
-        The project counts too, so that a run which visits its tenants in another order leaves none out.
+        A later run skips each finished step. So each step counts by itself, or the later occurrences would shift.
         """
-        identity = repr((job.get("kind"), job.get("project"), job.get("payload") or "", current_step.get()))
-        digest = hashlib.sha256(identity.encode()).hexdigest()[:32]
+        digest, call = digest_job(job, current_step.get()), current_call.get()
         with self._lock:
-            if self._rejected.get(digest):
-                return self._rejected[digest].pop()
-            self._occurrences[digest] += 1
-            return f"{self._prefix}{digest}.{self._occurrences[digest]}"
+            if freed := self._freed.get((digest, call)):
+                occurrence = heapq.heappop(freed)
+            else:
+                self._occurrences[digest, call] += 1
+                occurrence = self._occurrences[digest, call]
+        return FillKey(self.batch_id, self._fence, digest, occurrence, self.opening.number, self._requires_jobs(), call)
 
-    def note_error(self, key: str, error: ToolError) -> None:
-        """Free the key of a job that was rejected, such as by a quota. Enqueueing it again is no second occurrence."""
-        if not (error.resend or error.outcome_unknown):
-            self.free_key(key)
+    def _requires_jobs(self) -> bool:
+        """Return whether a later run must name what the current code names. It may skip the steps inside the block."""
+        call = current_call.get()
+        is_in_inner_step = call != self._call[: len(call)]
+        return bool(self.opening.number) and not (self.has_ended or is_in_inner_step)
 
-    def free_key(self, key: str) -> None:
+    def free_key(self, key: FillKey) -> None:
         """Give the key of a job that was not created to its next occurrence."""
         with self._lock:
-            self._rejected[key.removeprefix(self._prefix).partition(".")[0]].append(key)
+            heapq.heappush(self._freed.setdefault((key.digest, key.call), []), key.occurrence)
+
+    def note_error(self, key: FillKey, error: ToolError) -> None:
+        """Free the key of a job that was rejected, such as by a quota. Refuse one that has come after the close."""
+        if not (error.outcome_unknown or isinstance(error, (Unavailable, Internal))):  # those can still be resent
+            self.free_key(key)
+        self.refuse_if_late(error)
+
+    def refuse_if_late(self, error: CallError) -> None:
+        """Raise the exception of `refuse_late_job` if that is what an error of the queue means."""
+        if isinstance(error, BatchClosed) and error.message.endswith(BatchClosed.details["filled"]):
+            raise self.refuse_late_job() from None
+
+    def refuse_late_job(self) -> BaseException:
+        """Return the exception for a new job in a batch that its filler has closed."""
+        return self._refuse(BatchClosed.details["filled"])
+
+    def expects_repeat(self, options: Mapping[str, Any]) -> bool:
+        """Return whether the queue refuses a job with these options unless an earlier run has created it."""
+        batch = options.get("batch_id")
+        return self.opening.is_closed and (self._requires_jobs() or getattr(batch, "batch_id", batch) == self.batch_id)
+
+
+def digest_job(job: Mapping[str, Any], step: str = "") -> str:
+    """Return what recognizes a job in each run. It is stored, so it must never change.
+
+    The project counts too, so that a run which visits its tenants in another order leaves none out.
+    """
+    return _digest(job.get("kind"), job.get("project"), job.get("payload") or "", step)
+
+
+def encode_claim(job: Mapping[str, Any]) -> str:
+    """Return the option `claim` for the validated arguments of the tool `job_enqueue`."""
+    if "key" in job:
+        return f"{job['from_job']} {job['fence']} {_digest(job['key'])}.1 given"
+    return f"{job['from_job']} {job['fence']} {job['default_key']}.1 default"
+
+
+def _digest(*parts: object) -> str:
+    return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
 
 
 def find_fill(options: Mapping[str, Any]) -> Fill | None:
@@ -70,14 +159,13 @@ def find_fill(options: Mapping[str, Any]) -> Fill | None:
     return current_fill.get()
 
 
+def find_checking_batch(key: str) -> str:
+    """Return the ID of the batch in the text of a `FillKey` that is required, or else an empty string."""
+    return key.partition(" ")[0] if key.endswith(" required") else ""
+
+
 def check_key(key: object) -> str:
-    """Validate and return a key from `Fill.take_key`, which scripts take as the option `fill`."""
+    """Validate and return the text of a `FillKey`."""
     if isinstance(key, str) and _KEY.fullmatch(key):
         return key
     raise InvalidArgument("fill is set by app.batch(): leave it out")
-
-
-def drop_fence(key: str) -> str:
-    """Return the key for a job that was committed to an outbox, and so stays valid when its run has ended."""
-    batch_id, _fence, job = key.split()
-    return f"{batch_id} 0 {job}"

@@ -7,7 +7,7 @@ is impossible, the job fails.
 import asyncio
 import json
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -47,6 +47,8 @@ class Run:
         self._steps_in_threads = 0
         self._has_ended = False
         self.values = RunValues(handle)
+        # For each batch whose close is in an outbox: tells the queue, or returns False if its transaction is open.
+        self.pending_closes: set[Callable[[], bool]] = set()
         self.async_calls = AsyncCalls(handle, lambda: self.blocker is not None)
 
     @staticmethod
@@ -274,6 +276,7 @@ class Run:
     def wait(self, batch_id: str) -> None:
         """Return once a batch has completed, or raise `BatchFailed` or `Suspended`."""
         self.refuse_transaction("job.wait()")
+        self.announce_closes()
         with self._waiting_for(batch_id):
             _require_completed(batch_id, self._handle.wait_for_batch(batch_id))
 
@@ -281,6 +284,7 @@ class Run:
         """Like `wait`."""
         async with self.async_calls.track():
             await self.arefuse_transaction("job.wait()")
+            await self.aannounce_closes()
             with self._waiting_for(batch_id):
                 _require_completed(batch_id, await call_apart(self._handle.wait_for_batch, batch_id))
 
@@ -305,6 +309,17 @@ class Run:
         """Let the run open a batch again, because its block has raised."""
         with self._lock:
             self._scopes.free(self._scopes.find(current_call.get()), ("batch", name, project, step))
+
+    def announce_closes(self) -> None:
+        """Tell the queue of the closes in an outbox. Call it before a wait, and before a step hides them from a run."""
+        for announce in self.pending_closes.copy():
+            if announce():
+                self.pending_closes.discard(announce)
+
+    async def aannounce_closes(self) -> None:
+        """Like `announce_closes`, for a coroutine."""
+        if self.pending_closes:
+            await call_apart(self.announce_closes)
 
     def before_close(self, name: str, project: str, step: str) -> None:
         """Leave the handler if a batch must not close now, because an error inside its block may have cost it jobs."""

@@ -52,6 +52,7 @@ class Step:
                         raise self._refuse("is async", "write await job.astep(...)")
                     text = self._encode(value)
                 run.refuse_transaction(self._subject)
+                run.announce_closes()
                 self._store(text)
         return self._conclude(text)
 
@@ -77,6 +78,7 @@ class Step:
                     else:
                         text = self._encode(value)
                     await run.arefuse_transaction(self._subject)
+                    await run.aannounce_closes()
                     await finish_apart(self._store, text)
             return self._conclude(text)
 

@@ -60,6 +60,7 @@ async def test_official_client_uses_every_tool_without_meta(queue: Queue, clock:
             assert [lane["merge_state"] for lane in (await boss("lane_list"))["lanes"]] == ["merged"] * 2
             await troubleshoot(boss, ada)
             await run_a_batch(boss, ada)
+            await fan_out_twice(boss)
             await wait_for_approval(boss, ada)
     assert succeeded == {tool.name for tool in ALL_TOOLS}
 
@@ -86,6 +87,21 @@ async def run_a_batch(boss: Any, executor: Any) -> None:
     assert (batch["status"], batch["completed"]) == ("completed", 1)
     assert (await executor("batch_list"))["batches"] == [batch]
     await boss("job_enqueue", expect="batch_closed", kind="index", batch_id=batch_id)
+
+
+async def fan_out_twice(agent: Any) -> None:
+    job_id = (await agent("job_enqueue", kind="split", project="p"))["job_id"]
+    for is_repeat in (False, True):
+        await agent("job_claim", kind="split")
+        claim = {"from_job": job_id, "fence": (await agent("job_get", job_id=job_id))["fence"]}
+        batch_id = (await agent("batch_create", name="pages", **claim))["batch_id"]
+        page = await agent("job_enqueue", kind="page", batch_id=batch_id, key="1", **claim)
+        assert page["duplicate"] == is_repeat
+        await agent("job_release", job_id=job_id)
+    await agent("job_claim", kind="page")
+    await agent("job_finish", job_id=page["job_id"], outcome="completed", result=[1])
+    assert (await agent("batch_close", batch_id=batch_id))["status"] == "completed"
+    assert [each["result"] for each in (await agent("batch_results", batch_id=batch_id))["results"]] == ["[1]"]
 
 
 async def outlive_the_lease(executor: Any, job: Any, clock: Clock) -> None:

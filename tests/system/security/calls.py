@@ -46,7 +46,7 @@ PROBES: dict[str, dict[str, Any]] = {
     "job_enqueue": {"kind": "k", "lane_id": MISSING},
     "job_list": {"lane_id": MISSING},
     "batch_create": {"name": "b", "project": "p"},
-    **dict.fromkeys(("batch_get", "batch_close"), _BATCH),
+    **dict.fromkeys(("batch_get", "batch_close", "batch_results"), _BATCH),
     "batch_list": {},
     "lane_get": {"lane_id": MISSING},
     "lane_note": {"lane_id": MISSING, "text": "x"},
@@ -65,6 +65,8 @@ def probe_hidden_entries(world: World) -> Iterator[Call]:
             yield Call("w", method, {"job_id": job, **_CLAIM_ARGUMENTS.get(method, {})}, None, 0)
         for method in ("job", "cancel"):
             yield from (Call(client_id, method, {"job_id": job}) for client_id in ("w", "boss"))
+        yield Call("boss", "job_enqueue", {"kind": "k", "from_job": job, "fence": 1})
+        yield Call("boss", "batch_create", {"name": "b", "project": "p", "from_job": job, "fence": 1})
         for project in ("p", HIDDEN_PROJECTS[0]):
             yield Call("boss", "enqueue", {"kind": "k", "project": project, "after": [job], "unique_key": "u"})
             yield Call("boss", "enqueue", {"kind": "k", "project": project, "after_any": [job]})

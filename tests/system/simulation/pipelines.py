@@ -126,12 +126,13 @@ class Pipelines:
         gives_up = job.plan.actions[job.starts - 1 :][:1] == ["fail"]
         opening = operations.open_for_job(self._producer.caller, plan.name, plan.project, job.id, claim.fence, "", 0)
         try:
-            batch_id = self._server.administer(self._producer.execute, opening)[0].batch_id
+            info, opened = self._server.administer(self._producer.execute, opening)
+            batch_id = info.batch_id
             batch = job.own_batch = self.batches.setdefault(plan, Batch(batch_id, plan.name, filler=job))
             self.follow_cancellations()
             if batch.id != batch_id:
                 raise Violation(f"{job} has got another batch than in its last run")
-            fill = Fill(batch_id, claim.fence)
+            fill = Fill(batch_id, claim.fence, opened)
             for plans in batched(job.plan.children, len(job.plan.children) // FILL_STEPS + 1, strict=False):
                 yield Wait(job.plan.duration_ms // (FILL_STEPS + 2))
                 if worker.has_exited:

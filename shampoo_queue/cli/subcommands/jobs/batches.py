@@ -3,7 +3,8 @@
 import math
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import IO, Any
 
@@ -13,7 +14,7 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import lines, render, streams, values
-from shampoo_queue.cli.invocation import FilterOption, Group
+from shampoo_queue.cli.invocation import FilterOption, Group, current
 from shampoo_queue.cli.job_filters import status_option
 from shampoo_queue.cli.listing import PAGING, print_listing
 from shampoo_queue.cli.output import emit, progress, retry_during_outage
@@ -25,7 +26,7 @@ from shampoo_queue.cli.shared_options import (
     connect_client,
     parse_batch_id,
 )
-from shampoo_queue.cli.subcommands.tools import build_option, parse_value
+from shampoo_queue.cli.subcommands.tools import build_option, parse_value, run_as_job
 from shampoo_queue.client import Client
 from shampoo_queue.contract import BY_NAME, BatchInfo
 from shampoo_queue.contract.states import BATCH_STATUSES
@@ -36,7 +37,8 @@ from shampoo_queue.util.durations import format_duration
 
 REFRESH_SECONDS = 0.5
 _ENQUEUE = BY_NAME["job_enqueue"]
-_JOB_OPTIONS = [name for name in _ENQUEUE.arguments.model_fields if name not in ("kind", "payload", "batch_id")]
+_NO_OPTIONS = ("kind", "payload", "batch_id", "from_job", "fence", "key")
+_JOB_OPTIONS = [name for name in _ENQUEUE.arguments.model_fields if name not in _NO_OPTIONS]
 _BATCH_ID = click.Argument(["batch_id"], type=parse_batch_id)
 _CALLER = caller_options(default_principal=AS_OPERATOR)
 
@@ -63,6 +65,8 @@ def batch_create(file: IO[bytes], name: str, kind: str, **options: str | None) -
     lines, provided that the lines already loaded and the options are unchanged. Once the batch is closed, the command
     starts a new one.
 
+    Under 'shampoo work --exec', each run of the job gets the same batch, and must give it the same lines, in any order.
+
     \b
     Example:
       shampoo batch create --kind index --name reindex docs.txt
@@ -73,12 +77,40 @@ def batch_create(file: IO[bytes], name: str, kind: str, **options: str | None) -
     batch_loading.refuse_unique_key(job)
     validate_job(job.copy())
     # A plain `Shampoo` raises `NotDurable` at once, so that a batch is never closed on a load that has stopped.
+    has_own_project = current().environment.project is not None
     client = connect_client(job.get("project"), Shampoo)
-    if "project" not in job:
-        job["project"] = client.lane(job["lane_id"]).project if "lane_id" in job else client.project or ""
+    if "project" not in job and "lane_id" in job:
+        job["project"] = client.lane(job["lane_id"]).project
+    elif "project" not in job and has_own_project:
+        job["project"] = client.project or ""
+
+    def create(claim: dict[str, Any]) -> BatchInfo:
+        if claim:
+            return _fill(client, name, job, file, **claim)
+        return _create(client, name, {"project": client.project or "", **job}, file)
+
+    closed = run_as_job(create)
+    _emit_batch(closed, committed=True, failed=bool(closed.reason))
+
+
+batch_create.params += [*(build_option(_ENQUEUE, name) for name in _JOB_OPTIONS), *caller_options()]
+
+
+def _fill(client: Client, name: str, job: dict[str, Any], file: IO[bytes], from_job: str, fence: int) -> BatchInfo:
+    """Fill and close the batch of a claimed job."""
+    project = job.get("project")
+    fill = client.execute(batch_loading.open_fill(client.caller, name, project, from_job, fence), [project])
+    with _reading(file) as (payloads, report):
+        client.execute(batch_loading.fill_lines(client.caller, fill, job, payloads, report))
+    return client.execute(batches.close_filled(client.caller, fill.batch_id, fill.opening.number, "close"))
+
+
+def _create(client: Client, name: str, job: dict[str, Any], file: IO[bytes]) -> BatchInfo:
+    """Load and close a new batch, or the open one of this name."""
     found = client.execute(batch_loading.find_or_create(client.caller, name, project=job["project"]))
     try:
-        added = _load(client, found, job, file)
+        with _reading(file) as (payloads, report):
+            added = client.batch_load(found.batch_id, job, payloads, report)
         closed = client.batch_close(found.batch_id)
     except BaseException:
         streams.log(
@@ -90,10 +122,7 @@ def batch_create(file: IO[bytes], name: str, kind: str, **options: str | None) -
         streams.log(f"continued the open batch, and added {render.pluralize(added, 'line')}")
     elif not added:
         streams.log("warning: the input has no lines, so the batch is empty")
-    _emit_batch(closed, committed=True)
-
-
-batch_create.params += [*(build_option(_ENQUEUE, name) for name in _JOB_OPTIONS), *caller_options()]
+    return closed
 
 
 def _clean_ids(job: dict[str, Any]) -> None:
@@ -105,13 +134,13 @@ def _clean_ids(job: dict[str, Any]) -> None:
             job[name] = [values.pasted_id(each) if isinstance(each, str) else each for each in job[name]]
 
 
-def _load(client: Client, found: BatchInfo, job: dict[str, Any], file: IO[bytes]) -> int:
-    """Load the lines that the batch lacks, and return their number."""
+@contextmanager
+def _reading(file: IO[bytes]) -> Iterator[tuple[Iterator[batch_loading.Line], Callable[[int], None]]]:
+    """Yield a file's lines, and a function that shows how many are loaded."""
     with lines.as_text(file) as text, progress() as report:
         report("reading", 0, 0)
         total = lines.count_payloads(text)
-        payloads = lines.mark_stalls(text, lines.read_payloads(text))
-        return client.batch_load(found.batch_id, job, payloads, lambda loaded: report("lines loaded", loaded, total))
+        yield lines.mark_stalls(text, lines.read_payloads(text)), lambda loaded: report("lines loaded", loaded, total)
 
 
 @batch.command("list", params=[*PAGING, *_CALLER, status_option(BATCH_STATUSES)])
@@ -173,7 +202,8 @@ def batch_close(batch_id: str) -> None:
     The jobs that wait for it then run, even if its load was incomplete. To prevent that, cancel it instead.
     """
     queue = connect()
-    _emit_batch(queue.execute(batches.close_batch(choose_scope(queue), batch_id)), committed=True)
+    closed = queue.execute(batches.close_batch(choose_scope(queue), batch_id))
+    _emit_batch(closed, committed=True, failed=bool(closed.reason))
 
 
 @batch.command("cancel", params=[_BATCH_ID, *_CALLER])
@@ -221,11 +251,8 @@ def _describe_batch(record: Mapping[str, Any]) -> Iterator[RenderableType]:
     shown["rate"] = batches.format_rate(record["rate"])
     if not record["ended_at"]:
         shown["time left"] = _format_time_left(record) or "unknown"
-    shown |= {
-        name: record[name]
-        for name in ("cancelled", "cancelled_by", "created_by", "created_at", "ended_at")
-        if record[name]
-    }
+    optional = ("cancelled", "cancelled_by", "reason", "created_by", "created_at", "ended_at")
+    shown |= {name: record[name] for name in optional if record[name]}
     yield render.fields(shown)
 
 
