@@ -1,7 +1,7 @@
 -- Stores a value or a step's result of a job under a live lease (see values.lua).
 -- Flags:     allow-oom
--- Arguments: job ID; fence (see fences.lua); 'value' or 'step'; name; JSON; 'admitted' if the run has passed the
---            check for memory in job_load.lua, before it did the step's work
+-- Arguments: job ID; fence (see fences.lua); 'value', 'step' or 'inner'; name; JSON; 'admitted' if the run has passed
+--            the check for memory in job_load.lua, before it did the step's work
 -- Reply:     effect (such as 'written')
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED, LIMIT_REACHED,
 --            QUOTA_EXCEEDED
@@ -12,11 +12,13 @@ local Idempotency = require('lib.idempotency')
 local Script = require('entry.script')
 local Values = require('engine.store.values')
 
+local SORTS = { value = true, step = true, inner = true }
+
 return Script.tool(function(ctx, job_id, fence, sort, name, text, admitted)
   if ctx.replay then
     return { 'replayed' }
   end
-  if sort ~= 'value' and sort ~= 'step' or Values.validate(name, text) then
+  if not SORTS[sort] or Values.validate(name, text) then
     return nil, 'INVALID_ARGUMENT value'
   end
   local job, problem = Guards.read_leased_job(ctx, job_id, fence)

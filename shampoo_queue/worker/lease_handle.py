@@ -42,8 +42,8 @@ class LeaseHandle:
         """Return the JSON of all that is stored, by names such as ``step:quote``."""
         return {}
 
-    def store_value(self, name: str, text: str, is_step: bool) -> None:
-        """Store some JSON."""
+    def store_value(self, name: str, text: str, is_step: bool, inner_names: str) -> None:
+        """Store some JSON, and with a step that of the names which were used inside it."""
 
     def receive_message(self, name: str, timeout_seconds: float | None) -> str | None:
         """Return a message's JSON, or None after its timeout. Otherwise raise `Suspended`."""

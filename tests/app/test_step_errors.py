@@ -334,6 +334,28 @@ def test_second_use_of_a_name_fails_the_job(app: App, sort: str, use: Callable[[
     assert f"already has a {sort} 'x': give each {sort} its own name" in str(job.reason)
 
 
+@pytest.mark.parametrize("use", [lambda job: job.step("x", str), lambda job: job.receive("x")])
+def test_step_that_a_later_run_skips_keeps_the_names_inside_it_in_use(app: App, use: Callable[[Job], Any]) -> None:
+    paid: list[int] = []
+
+    def pay(bill: int) -> None:
+        current_job().step(f"ask {bill}", use, current_job())
+        paid.append(bill)
+
+    @app.job
+    def work() -> None:
+        for bill in range(3):
+            current_job().step(f"bill {bill}", pay, bill)
+
+    with app.testing(interrupt=True) as worker:
+        handle = work.enqueue()
+        handle.send("x", True)
+        for _ in range(2):
+            assert "this run already has a" in str(worker.drain()[0].reason)
+            app.client.retry(handle.job_id)
+    assert paid == [0]
+
+
 def test_step_that_raises_frees_the_names_inside_it(app: App) -> None:
     inner, flaky = Flaky(), Flaky(OSError())
 

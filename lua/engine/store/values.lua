@@ -2,6 +2,7 @@
 --
 --   value:<name>     JSON that a run has saved
 --   step:<name>      the JSON result of a finished step
+--   inner:<name>     the names that were used inside that step, which a run that skips it must not use either
 --   message:<name>   JSON that was sent to the job
 --   wait:<name>      the time at which the job first waited for that message, or TIMED_OUT
 --

@@ -159,13 +159,22 @@ SCRIPTS: list[ToolScript[Any]] = [SAVE, SEND]
 
 
 @remote("value.save.v1", "job_save")
-def save_text(caller: Caller, claim: JobClaimResult, name: str, text: str, step: bool) -> Operation[None]:
-    """Store the JSON of a value, or of a step's result, under a claim's fence."""
+def save_text(
+    caller: Caller, claim: JobClaimResult, name: str, text: str, step: bool, inner_names: str = ""
+) -> Operation[None]:
+    """Store the JSON of a value, or of a step's result, under a claim's fence.
+
+    ``inner_names`` is the JSON of the names that were used inside the step, if any.
+    """
     fence = require_fence(claim)
     check_text(text)
     try:
         if step:  # a claim stores each step once, so a late copy is harmless, and the call needs no request ID
             address = encode_id(claim.job_id), check_fence(fence)
+            if inner_names:  # first, because only a finished step's are read
+                with suppress(NotDurable):
+                    entry = "inner", check_value_name(name), check_text(inner_names)
+                    yield from caller.run_script("job_save", *address, *entry, "admitted")
             yield from caller.run_script("job_save", *address, "step", check_value_name(name), text, "admitted")
         else:
             yield from SAVE.run(caller, {"job_id": claim.job_id, "name": name}, fence=fence, extra={"text": text})

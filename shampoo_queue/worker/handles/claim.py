@@ -50,8 +50,8 @@ class ClaimHandle(LeaseHandle):
         except QuotaExceeded:
             self.suspend("waiting until Redis has memory for this job's values", MEMORY_WAIT_SECONDS)
 
-    def store_value(self, name: str, text: str, is_step: bool) -> None:
-        self.call(save_text, name, text, is_step)
+    def store_value(self, name: str, text: str, is_step: bool, inner_names: str) -> None:
+        self.call(save_text, name, text, is_step, inner_names)
 
     def receive_message(self, name: str, timeout_seconds: float | None) -> str | None:
         # Do not let `Lost` out. `except Exception` would catch it, and the handler would go on without its message.

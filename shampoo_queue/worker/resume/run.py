@@ -193,11 +193,21 @@ class Run:
             self._scopes.settle(scope, name)
 
     def find_step(self, name: str) -> str | None:
-        """Return a finished step's JSON, or None if its function must run."""
+        """Return a finished step's JSON, or None if its function must run. Skipping it uses the names inside it."""
         text = self.values.find("step", name)
         if text is None:
             self._handle.check_run(is_safe_point=False)
+        elif inner_names := self.values.find("inner", name):
+            with self._lock:
+                for each in json.loads(inner_names):
+                    self._scopes.reserve(self._scopes.find(current_call.get()), tuple(each))
         return text
+
+    def store_step(self, name: str, text: str) -> None:
+        """Store the current step's JSON, with the names of the steps and messages inside it."""
+        with self._lock:
+            names = sorted(each for each in self._scopes.find(current_call.get()).names if each[0] != "batch")
+        self.values.store("step", name, text, json.dumps(names) if names else "")
 
     def check_whole(self) -> None:
         """Leave the current step without storing it, if its function has caught the end of the run."""

@@ -99,7 +99,7 @@ class Step:
 
     def _store(self, text: str) -> None:
         with self._failing_unless_stored():
-            self._run.values.store("step", self._name, text)
+            self._run.store_step(self._name, text)
 
     @contextmanager
     def _failing_unless_stored(self) -> Iterator[None]:

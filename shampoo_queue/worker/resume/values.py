@@ -30,18 +30,20 @@ class RunValues:
                 self.is_loaded = True
 
     def find(self, sort: str, name: str) -> str | None:
-        """Return the JSON of a ``value`` or a ``step``."""
+        """Return the JSON of a ``value``, of a ``step``, or of the ``inner`` names of a step."""
         if not self.is_loaded:
             self.load()
         field = f"{sort}:{name}"
         return self._stored.get(field, self._earlier.get(field))
 
-    def store(self, sort: str, name: str, text: str) -> None:
+    def store(self, sort: str, name: str, text: str, inner_names: str = "") -> None:
         """Store the JSON of a ``value`` or a ``step``."""
         try:
-            self._handle.store_value(name, text, sort == "step")
+            self._handle.store_value(name, text, sort == "step", inner_names)
         except QuotaExceeded:
             if sort == "value":
                 self._handle.load_values()  # a job that has no values yet waits here
             raise
         self._stored[f"{sort}:{name}"] = text
+        if inner_names:
+            self._stored[f"inner:{name}"] = inner_names
