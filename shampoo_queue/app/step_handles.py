@@ -40,6 +40,8 @@ def _decode_job(fields: dict[str, str]) -> JobHandle[Any]:
 
 
 def _encode_batch(batch: Batch) -> dict[str, str]:
+    if batch._is_filling:  # noqa: SLF001
+        raise Unconvertible("its batch is still open, and a later run could not continue it: close it in the step")
     return {"batch_id": batch.batch_id, **_name_app(batch._connection)}  # noqa: SLF001
 
 

@@ -74,6 +74,7 @@ def take_turns(*functions: Callable[[], Any]) -> list[Awaitable[Any]]:
         lambda job, _app, flaky: job.step("ask", flaky, 2),
         lambda job, _app, _flaky: job.save("cursor", 1),
         lambda job, _app, _flaky: job.receive("approval"),
+        lambda _job, app, _flaky: open_batch(app),
         lambda job, _app, _flaky: job.wait("any batch"),
     ],
 )
