@@ -103,6 +103,24 @@ def test_more_batches_than_one_step_visits_are_cancelled_and_brought_back_twice(
         claim = client.job_claim(kind="filler")
 
 
+@pytest.mark.parametrize("waits", [False, True])
+def test_batch_that_an_interrupted_retry_has_missed_comes_back_later(queue: Queue, client: Client, waits: bool) -> None:
+    claim = start_filler(client)
+    batch_ids = [fan_out(client, claim, 1, str(number)) for number in range(105)]
+    suspend(client, claim, batch_ids[0])
+    queue.shampoo.ops.cancel(claim.job_id, "stop")
+    settle(client)
+    client.execute(client.caller.run_script("job_requeue", "", claim.job_id, ""))  # only the first step
+    missed = next(batch_id for batch_id in batch_ids if client.batch(batch_id).cancelled)
+    claim = client.job_claim(kind="filler")
+    if waits:
+        assert wait(client, claim, missed) == "waiting"
+    else:
+        client.job_complete(job_id=claim.job_id, outcome="completed")
+        settle(client)
+    assert not client.batch(missed).cancelled
+
+
 def test_retry_brings_back_the_batches_of_many_children(queue: Queue, client: Client) -> None:
     root = start_filler(client)
     upper = fan_out(client, root, 60)

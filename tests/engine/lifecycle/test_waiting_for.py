@@ -1,8 +1,10 @@
 """The tool job_defer with `waiting_for`."""
 
+from typing import Any
+
 import pytest
 
-from shampoo_queue import Client, errors
+from shampoo_queue import Client, JobOutcome, errors
 from shampoo_queue.operations.jobs.values import receive_text
 from tests.engine.batches.helpers import defer, fan_out, fill, finish, open_batch, start_filler, statuses
 from tests.support.queue import Clock, Queue
@@ -82,6 +84,26 @@ def test_batch_outside_the_grants_looks_like_any_other_name(queue: Queue, client
     claim = start_filler(client)
     defer(client, claim, waiting_for=hidden)
     assert client.job(claim.job_id).waiting_for == hidden
+
+
+@pytest.mark.parametrize("outcome", ["completed", "failed", "released", "deferred"])
+def test_recorded_wait_overrides_an_outcome_that_allows_it(client: Client, outcome: Any) -> None:
+    claim = start_filler(client, max_attempts=1)
+    client.execute(receive_text(client.caller, claim, "approval", None))
+    client.finish_many([JobOutcome(claim, outcome, unless_waiting=True)])
+    job = client.job(claim.job_id)
+    assert (job.status, job.waiting_for, job.attempts) == ("delayed", "approval", 0)
+
+
+@pytest.mark.parametrize(("is_received", "status"), [(False, "queued"), (True, "completed")])
+def test_run_stops_waiting_once_it_has_received_its_message(client: Client, is_received: bool, status: str) -> None:
+    claim = start_filler(client)
+    client.execute(receive_text(client.caller, claim, "approval", None))
+    client.send(claim.job_id, "approval", True)
+    if is_received:
+        client.execute(receive_text(client.caller, claim, "approval", None))
+    client.finish_many([JobOutcome(claim, "completed", unless_waiting=True)])
+    assert statuses(client, claim.job_id) == [status]
 
 
 def test_resent_call_does_not_defer_the_next_run(client: Client) -> None:
