@@ -3,7 +3,7 @@
 import asyncio
 import os
 import signal
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, BinaryIO
 
@@ -99,7 +99,7 @@ class StdioTransport:
         self._pending = 0
         self._error: ConfigurationError | None = None
 
-    async def serve(self, tools: Iterable[Tool]) -> None:
+    async def serve(self, tools: Sequence[Tool]) -> None:
         """Handle requests until end of input. Raises `ConfigurationError` if the input is not made of lines."""
         server = create_server(tools)
         to_server, incoming = anyio.create_memory_object_stream[SessionMessage | Exception](0)

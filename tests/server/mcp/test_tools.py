@@ -170,6 +170,43 @@ def test_instructions_keep_an_agent_to_its_own_jobs(tools: tuple[contract.Tool, 
         assert "job_list" in instructions and "never take over" in instructions
 
 
+@pytest.mark.parametrize("extensions", [False, True])
+async def test_texts_survive_a_client_that_cuts_them_off(queue: Queue, conductor: str, extensions: bool) -> None:
+    with RunningServer(queue.engine.url, extensions=extensions) as server:
+        async with connect(server, conductor) as client:
+            texts = {tool.name: str(tool.description) for tool in (await client.list_tools()).tools}
+    texts["instructions"] = str(create_server(contract.ALL_TOOLS if extensions else contract.TOOLS).instructions)
+    assert max(len(text.encode()) for text in texts.values()) <= 2048
+    for name in ("instructions", "job_claim"):
+        assert all(word in texts[name] for word in ("job_load", "waiting_for", "refusal")) == extensions
+
+
+async def test_agent_that_follows_the_instructions_resumes_and_sees_a_refusal(queue: Queue, conductor: str) -> None:
+    boss = queue.shampoo.client("boss")
+    queue.create(boss)
+    with RunningServer(queue.engine.url, extensions=True) as server:
+        async with connect(server, conductor) as client:
+
+            async def call(tool: str, **arguments: Any) -> Any:
+                result = await client.call_tool(tool, arguments)
+                assert not result.is_error, result
+                return parse(result)
+
+            job = await call("job_get", job_id=(await call("job_claim"))["job_id"])
+            claim = {"job_id": job["job_id"], "fence": job["fence"]}
+            await call("job_save", **claim, name="question", value="Refund 40?")
+            await call("job_defer", **claim, waiting_for="approval")
+            assert not (await call("job_claim"))["claimed"]
+            boss.send(job["job_id"], "approval", False)
+            await call("job_claim")
+
+            (forgotten,) = (await call("job_list", status="claimed"))["jobs"]
+            job = await call("job_get", job_id=forgotten["job_id"], payload=True)
+            assert (job["values"], job["messages"], job["attempts"]) == (["question"], ["approval"], 1)
+            stored = await call("job_load", job_id=job["job_id"], fence=job["fence"])
+            assert (stored["values"], stored["messages"]) == ({"question": "Refund 40?"}, {"approval": False})
+
+
 async def test_extension_tools_work_when_enabled(queue: Queue, conductor: str) -> None:
     (job_id,) = queue.create(queue.shampoo.client("boss"))
     with RunningServer(queue.engine.url, extensions=True) as server:
