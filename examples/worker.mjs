@@ -1,7 +1,7 @@
 // A worker for Node 26 or later, without dependencies. docs/how-to/other-languages.md explains each numbered rule.
 //
 //   SHAMPOO_URL=http://127.0.0.1:8080 SHAMPOO_TOKEN=shp_... node worker.mjs
-import { randomUUID } from "node:crypto";
+import { hash, randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -13,11 +13,21 @@ const REQUEST_SECONDS = POLL_SECONDS + 10;
 const RETRY_DELAYS_SECONDS = [5, 30, 180, 900];
 
 /** Your code. It returns the job's result, and should stop when `signal` is aborted. The job then goes back. */
-async function handle(payload, signal) {
-  const { name, seconds = 0 } = JSON.parse(payload);
+async function handle(payload, signal, job) {
+  const { name, names, seconds = 0 } = JSON.parse(payload);
+  if (names) return greetAll(names, job);
   if (!name) throw new TypeError("the payload has no name");
   await sleep(seconds * 1000, undefined, { signal });
   return { greeting: `Hello, ${name}` };
+}
+
+/** Fan out, and ask a person. After each wait or crash, the handler starts again from its first line. */
+async function greetAll(names, job) {
+  const children = names.map((name) => ({ kind: KIND, payload: { name } }));
+  const batch = (await job.load("batch")) ?? (await job.batch("greetings", children));
+  await job.save("batch", batch);
+  const greetings = await job.wait(batch);
+  return (await job.receive("approval")) ? greetings : "rejected";
 }
 
 /** The queue has said no, so sending the call again would not help. */
@@ -52,6 +62,73 @@ async function call(tool, body, { headers = {}, signal } = {}) {
   }
 }
 
+/** One run of a job, with which its handler can save, wait and fan out (rule 8). */
+class Run {
+  waitingFor = null; // once this is set, the job is deferred, even if the handler catches the error
+  #id;
+  #signal;
+
+  constructor(id, signal) {
+    this.#id = id;
+    this.#signal = signal;
+  }
+
+  async save(name, value) {
+    await this.#call("job_save", { ...this.#id, name, value });
+  }
+
+  async load(name, fallback = null) {
+    const { values } = await this.#call("job_load", { ...this.#id, name });
+    return Object.hasOwn(values, name) ? values[name] : fallback;
+  }
+
+  /** Return a message's value. Until it has arrived, the job waits without a worker. */
+  async receive(name) {
+    const { messages } = await this.#call("job_load", { ...this.#id, name });
+    return Object.hasOwn(messages, name) ? messages[name] : this.#suspend(name);
+  }
+
+  /** Create a closed batch of jobs, given as the arguments of `job_enqueue`, and return its ID. */
+  async batch(name, jobs) {
+    const from = { from_job: this.#id.job_id, fence: this.#id.fence };
+    const { batch_id } = await this.#call("batch_create", { name, ...from });
+    const counts = new Map();
+    for (const job of jobs) {
+      const digest = hash("sha256", JSON.stringify([job.kind, job.payload]));
+      counts.set(digest, (counts.get(digest) ?? 0) + 1); // equal jobs need different keys
+      await this.#call("job_enqueue", { key: `${digest}/${counts.get(digest)}`, ...job, batch_id, ...from });
+    }
+    const { reason } = await this.#call("batch_close", { batch_id });
+    if (reason) throw new Error(reason);
+    return batch_id;
+  }
+
+  /** Return the results of a batch of this job, or throw if it has failed. Until then, the job waits. */
+  async wait(batch_id) {
+    const { status } = await this.#call("batch_get", { batch_id });
+    if (status === "failed") throw new Error(`batch ${batch_id} has failed`);
+    if (status !== "completed") this.#suspend(batch_id);
+    const results = [];
+    let cursor;
+    do {
+      const page = await this.#call("batch_results", { batch_id, cursor, limit: 100 });
+      results.push(...page.results.map((each) => (each.result ? JSON.parse(each.result) : each.result_ref)));
+      cursor = page.cursor;
+    } while (cursor);
+    return results;
+  }
+
+  #suspend(waitingFor) {
+    this.waitingFor ??= waitingFor;
+    throw new Error(`waiting for ${waitingFor}`);
+  }
+
+  async #call(tool, body) {
+    this.#signal.throwIfAborted();
+    return (await call(tool, body, { signal: this.#signal })).result;
+  }
+}
+
 /** Wait for a job, and return it with its fence, or null (rules 1 and 2). */
 async function claim(signal) {
   const options = { headers: { Prefer: `wait=${POLL_SECONDS}` }, signal };
@@ -78,13 +155,16 @@ async function keepLease(job, attempt) {
   }
 }
 
-/** Run the handler, and return the tool and the arguments that report its outcome (rules 5 and 7). */
+/** Run the handler, and return the tool and the arguments that report its outcome (rules 5, 7 and 8). */
 async function runHandler(job, signal) {
+  const current = new Run(job.id, signal);
   try {
-    const result = await handle(job.payload, signal);
+    const result = await handle(job.payload, signal, current);
+    if (current.waitingFor) throw new Error("the handler has caught its wait");
     if (takesSignal(handle)) signal.throwIfAborted(); // it may have returned halfway
     return ["job_finish", { outcome: "completed", result }];
   } catch (error) {
+    if (current.waitingFor) return ["job_defer", { waiting_for: current.waitingFor }];
     if (signal.aborted) return giveBack(job, signal.reason);
     const delay = RETRY_DELAYS_SECONDS[job.attempt - 1] ?? RETRY_DELAYS_SECONDS.at(-1);
     return ["job_finish", { outcome: "released", error: describe(error), delay_seconds: delay }];

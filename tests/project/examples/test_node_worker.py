@@ -31,7 +31,7 @@ class NodeWorker:
         source = (ROOT / "examples/worker.mjs").read_text("utf-8")
         assert WORK in source
         if "graceOver" in work:
-            source = source.replace("function handle(payload, signal)", "function handle(payload)")
+            source = source.replace("function handle(payload, signal, job)", "function handle(payload)")
         program = log.with_suffix(".mjs")
         program.write_text(source.replace(WORK, work), "utf-8")
         with log.open("w") as file:
@@ -52,7 +52,7 @@ def client(queue: Queue) -> Client:
 @pytest.fixture
 def start(queue: Queue, tmp_path: Path) -> Iterator[Start]:
     """A function that starts a worker. All share one token, so only the fence tells them apart."""
-    queue.principal("node", "")
+    queue.principal("node", "", conductor=True)
     token = queue.shampoo.registry.issue_token("node").token
 
     def start_worker(lease_seconds: int = 3, work: str = WORK) -> NodeWorker:
@@ -126,6 +126,55 @@ def test_cancellation_stops_the_handler(client: Client, start: Start) -> None:
 
     assert client.wait(greet(client, seconds=0), timeout=TIMEOUT).status == "completed"
     assert not client.job(cancelled).stopping_until
+
+
+def await_question(client: Client, job_id: str) -> None:
+    wait_until(lambda: client.job(job_id).waiting_for == "approval", "the job asks for an approval", TIMEOUT)
+
+
+def test_fan_out_that_is_killed_halfway_creates_each_job_once(client: Client, start: Start) -> None:
+    names = [f"guest {number % 100}" for number in range(120)]  # over a page of results, and some are equal
+    job_id = client.enqueue(kind="greet", payload={"name": "all", "guests": names}).job_id
+    work = """const { guests } = JSON.parse(payload);
+      if (guests) return greetAll(guests, job);"""
+    killing = """const { guests } = JSON.parse(payload);
+      await job.batch("greetings", (function* () {
+        yield* guests.slice(0, 60).map((name) => ({ kind: KIND, payload: { name } }));
+        process.kill(process.pid, "SIGKILL");
+      })());"""
+    assert start(work=killing).process.wait(TIMEOUT) == -signal.SIGKILL
+    assert [(batch.status, batch.total) for batch in client.batches().batches] == [("open", 60)]
+
+    start(lease_seconds=60, work=work)
+    await_question(client, job_id)
+    client.send(job_id, "approval", True)
+    assert client.result(job_id, timeout=TIMEOUT) == [{"greeting": f"Hello, {name}"} for name in names]
+    assert [(batch.status, batch.total) for batch in client.batches().batches] == [("completed", 120)]
+
+
+def test_refusal_is_no_approval(client: Client, start: Start) -> None:
+    job_id = client.enqueue(kind="greet", payload={"names": ["Ada"]}, max_attempts=1).job_id
+    start(lease_seconds=60)
+    await_question(client, job_id)
+    client.send(job_id, "approval", False)
+    assert client.result(job_id, timeout=TIMEOUT) == "rejected"
+
+
+def test_handler_that_catches_its_wait_still_waits(client: Client, start: Start) -> None:
+    job_id = greet(client, seconds=0)
+    start(lease_seconds=60, work='await job.receive("approval").catch(() => {});')
+    await_question(client, job_id)
+    assert client.job(job_id).attempts == 0
+
+
+def test_failed_batch_fails_the_job_that_waits_for_it(client: Client, start: Start) -> None:
+    job_id = client.enqueue(kind="greet", payload={"name": "all"}, max_attempts=1).job_id
+    start(
+        lease_seconds=60, work='await job.wait(await job.batch("b", [{ kind: KIND, payload: {}, max_attempts: 1 }]));'
+    )
+    job = client.wait(job_id, timeout=TIMEOUT)
+    assert job.status == "failed"
+    assert job.errors[0].message.endswith("has failed")
 
 
 @pytest.mark.parametrize(
