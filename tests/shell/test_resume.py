@@ -1,6 +1,8 @@
 """A command with credentials saves and waits, with `shampoo job save`, `load` and `receive`."""
 
+import os
 import shlex
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -8,7 +10,9 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
+from tests.project.docs.pages import find_block
 from tests.support.cli import PROGRAM, Cli, CliResult
+from tests.support.http_server import RunningServer
 from tests.worker.helpers import Harness
 
 WORK = ("work", "--as", "w", "--kind", "k", "--burst", "--concurrency", "1", "--exec")
@@ -99,3 +103,44 @@ def test_run_that_gets_its_message_after_all_is_not_repeated(harness: Harness) -
     assert Cli(harness.queue).run(*WORK, command).status == 0
     assert harness.conductor.result(job_id, timeout=0) == "true"
     assert harness.events(job_id).count("claimed") == 1
+
+
+@pytest.fixture
+def guide_variables(harness: Harness, tmp_path: Path) -> Iterator[dict[str, str]]:
+    """Write the guide's script and its token, and yield the variables that its worker needs."""
+    programs = {
+        "import.sh": find_block("docs/how-to/resume.md", "sh", title="import.sh"),
+        "shampoo": f'#!/bin/sh\nexec {shlex.join(PROGRAM)} "$@"\n',
+    }
+    for name, text in programs.items():
+        Path(name).write_text(text)
+        Path(name).chmod(0o755)
+    Path("import.token").write_text(harness.queue.shampoo.registry.issue_token("w").token)
+    with RunningServer(harness.queue.engine.url) as server:
+        yield {"QUEUE_URL": server.url, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+
+
+@pytest.mark.integration
+@pytest.mark.direct_only
+def test_script_of_the_guide(harness: Harness, guide_variables: dict[str, str]) -> None:
+    def work() -> None:
+        assert Cli(harness.queue).run(*WORK, "./import.sh", env=guide_variables).status == 0
+
+    approved, refused, locked_out = (enqueue(harness.conductor) for _ in range(3))
+    work()
+    for job_id in (approved, refused, locked_out):
+        job = harness.job(job_id)
+        assert (job.status, job.waiting_for, job.due_at, job.attempts) == ("delayed", "approval", None, 0)
+
+    harness.conductor.send(approved, "approval", True)
+    harness.conductor.send(refused, "approval", False)
+    work()
+    results = [harness.conductor.result(job_id, timeout=0) for job_id in (approved, refused)]
+    assert results == ["imported 500 rows", "refused"]
+    assert "".join(harness.log_entries(approved)).count("counting") == 1
+
+    harness.conductor.send(locked_out, "approval", True)
+    Path("import.token").write_text("shp_revoked")
+    work()
+    job = harness.job(locked_out)
+    assert (job.status, job.attempts, job.errors[0].type) == ("retrying", 1, "CommandFailed")
