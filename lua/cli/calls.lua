@@ -9,6 +9,7 @@ local HINTS = {
   UNKNOWN_PRINCIPAL = 'this profile has no principal with that name',
   UNKNOWN_LANE = 'this profile has no lane with that ID; give the full ID, not a prefix',
   JOB_ALREADY_TERMINAL = 'the job has already finished',
+  JOB_CHANGED = 'the job has run or changed since that event; read it again with shampoo_job',
   JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted',
   JOB_NOT_CLAIMED = 'nobody holds the job',
   LEASE_EXPIRED = "the job's current claim has another fence; see who holds it with shampoo_job",

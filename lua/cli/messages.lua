@@ -47,8 +47,12 @@ function Messages.send(ctx, input)
   if not is_json(text) then
     Calls.fail([[ERR the value must be JSON on one line, such as true, '{"by": "ada"}' or '"yes"']])
   end
+  if input.event and not input.event:find('^[1-9]%d*$') then
+    Calls.fail("ERR AT needs the job's last_event, which shampoo_job shows")
+  end
   Calls.allow_writes(ctx)
-  local _, outcome, first = Calls.run(ctx, require('manage.job_send'), 'operator', input.id, input.message, text)
+  local _, outcome, first =
+    Calls.run(ctx, require('manage.job_send'), 'operator', input.id, input.message, text, input.event)
   if outcome == 'different' then
     Calls.fail('MESSAGE_REFUSED the job already has this message: ' .. Text.line(first).ok)
   end

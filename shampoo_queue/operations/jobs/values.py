@@ -137,7 +137,8 @@ class _Send(ToolScript[JobSendResult]):
         return _encode_argument(super().validate(arguments))
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return ("", encode_id(arguments["job_id"]), arguments["name"], arguments["text"])
+        event = str(arguments.get("last_event") or 0)
+        return ("", encode_id(arguments["job_id"]), arguments["name"], arguments["text"], event)
 
     def continuation(self, arguments: Fields, reply: Reply) -> ScriptArgs | None:
         if reply[1] != b"different":
@@ -210,9 +211,13 @@ def receive_text(caller: Caller, claim: JobClaimResult, name: str, timeout_secon
 
 
 @remote("message.send.v1", "job_send")
-def send_text(caller: Caller, job_id: str, name: str, text: str) -> Operation[JobSendResult]:
+def send_text(
+    caller: Caller, job_id: str, name: str, text: str, last_event: int | None = None
+) -> Operation[JobSendResult]:
     """Send a message that is JSON already."""
-    return SEND.run(caller, {"job_id": job_id, "name": name}, extra={"text": check_text(text)})
+    return SEND.run(
+        caller, {"job_id": job_id, "name": name, "last_event": last_event}, extra={"text": check_text(text)}
+    )
 
 
 def send(

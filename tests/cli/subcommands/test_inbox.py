@@ -8,6 +8,7 @@ import pytest
 from shampoo_queue import Client
 from tests.engine.batches.helpers import fill, finish, follow, statuses
 from tests.support.cli import Cli, on_terminal, plain
+from tests.support.http_server import RunningServer
 from tests.support.queue import Clock, Queue
 from tests.support.waiting import ask
 
@@ -30,6 +31,7 @@ def test_waiting_jobs_are_listed_with_their_message_and_age(cli: Cli, boss: Clie
     assert cli.run("job", "list", "--waiting", "").error == "2 invalid_argument"
     assert b'"finance"' in cli.run("job", "list", "--waiting", "--csv").out
     assert re.search("has waited 2 h.* for approval", plain(on_terminal(cli, "job", "list", "--waiting")))
+    assert "2 waiting for a message" in plain(on_terminal(cli, "status"))
     for command in (["job", "list", "--waiting"], ["job", "show", first], ["explain", first]):
         assert not re.search(r"\bdue\b|due.at|until", plain(on_terminal(cli, *command)))
 
@@ -53,6 +55,19 @@ def test_send_needs_a_value_and_points_out_another_name(cli: Cli, boss: Client) 
     assert boss.job(job_id).messages == []
     assert "still waits for another message: 'approval'" in cli.run("job", "send", job_id, "aproval", "true").err
     assert cli.run("job", "send", job_id, "approval", "null").err == ""
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_send_can_name_the_version_that_it_answers(queue: Queue, cli: Cli, boss: Client, remote: bool) -> None:
+    job_id = ask(boss)
+    seen = cli.done("job", "show", job_id)["last_event"]
+    queue.shampoo.ops.run_now(job_id)
+    send = ("job", "send", job_id, "approval", "true", "--last-event")
+    with RunningServer(queue.engine.url) as server:
+        token = queue.shampoo.registry.issue_token("boss").token
+        env = {"SHAMPOO_URL": server.url, "SHAMPOO_TOKEN": token} if remote else {}
+        assert cli.run(*send, str(seen), env=env).error == "1 job_changed"
+        assert not cli.done(*send, str(boss.job(job_id).last_event), env=env)["duplicate"]
 
 
 @pytest.mark.parametrize("parent", ["job", "batch"])

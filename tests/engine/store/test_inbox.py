@@ -125,6 +125,19 @@ def test_only_a_wait_with_a_timeout_is_ever_due(queue: Queue, boss: Client, cloc
     assert ops.explain_claim("boss").until == ops.explain(limited.job_id).until != ""
 
 
+def test_job_that_waits_for_its_batch_is_neither_due_nor_in_the_inbox(queue: Queue, boss: Client) -> None:
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    claim = {"fence": boss.job_claim().fence}
+    batch_id = boss.call("batch_create", {"name": "pages", "from_job": job_id, **claim})["batch_id"]
+    boss.call("job_enqueue", {"kind": "page", "batch_id": batch_id, "from_job": job_id, **claim})
+    boss.batch_close(batch_id)
+    boss.call("job_defer", {"job_id": job_id, "waiting_for": batch_id, **claim})
+    job, explanation = boss.job(job_id), queue.shampoo.ops.explain(job_id)
+    assert (job.status, job.waiting_for_batch, job.waiting_for, job.due_at) == ("delayed", batch_id, None, None)
+    assert explanation.until == "" and f"batch {batch_id} (pages)" in explanation.causes[0]
+    assert (list_inbox(boss), count_waiting(boss)) == ([], (0, 0))
+
+
 def test_sender_learns_that_the_job_waits_for_another_name(boss: Client) -> None:
     job_id = ask(boss)
     arguments = {"job_id": job_id, "name": "aproval", "value": True}
@@ -151,6 +164,8 @@ def test_answer_to_an_earlier_version_changes_nothing(queue: Queue, boss: Client
     before = queue.contents()
     with pytest.raises(errors.JobChanged):
         ops.send(job_id, name, True, event=seen)
+    with pytest.raises(errors.JobChanged):
+        boss.call("job_send", {"job_id": job_id, "name": name, "value": True, "last_event": seen})
     assert queue.contents() == before
     assert not ops.send(job_id, name, True, event=boss.job(job_id).last_event).duplicate
 

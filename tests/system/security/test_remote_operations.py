@@ -108,7 +108,7 @@ def build_requests(
         "value.save.v1": {"claim": claim, "name": "n", "text": "1", "step": True},
         "value.load.v1": {"claim": claim},
         "message.receive.v1": {"claim": claim, "name": "n", "timeout_seconds": 60},
-        "message.send.v1": {"job_id": job_id, "name": "n", "text": "1"},
+        "message.send.v1": {"job_id": job_id, "name": "n", "text": "1", "last_event": None},
         "job.finish.v1": {"item": completed},
         "batch.finish_and_claim.v1": {"outcomes": [deferred], "count": 1, "kind": "k", "lease_seconds": 60},
         "batch.finish.v1": {"outcomes": [released]},

@@ -164,6 +164,8 @@ def _count_lines(snapshot: Status) -> Iterator[RenderableType]:
     yield Columns(counts, padding=render.PADDING)
     if snapshot.oldest_since:
         yield Text(f"the oldest queued job has waited {format_duration(snapshot.oldest_seconds)}", style="dim")
+    if waiting := sum(row["waiting"] for row in snapshot.kinds):
+        yield Text(f"{waiting:,} waiting for a message: see 'shampoo job list --waiting'", style="dim")
     if snapshot.partial:
         yield Text("partial counts: some jobs and kinds are not included", style="yellow")
 
