@@ -6,13 +6,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import httpx2
 import pytest
 
 from shampoo_queue import Client, Shampoo, __version__
 from shampoo_queue.contract import AttemptError, errors
+from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.calls.remote import OPERATIONS, RemoteRequest
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.worker import Worker
@@ -52,7 +53,7 @@ def add_fields(value: Any) -> Any:
     """Return a JSON document with one more field in each of its records."""
     if isinstance(value, list):
         return [add_fields(item) for item in value]
-    if isinstance(value, dict):
+    if isinstance(value, dict) and not value.keys() <= set(get_args(JobStatus)):  # counts by status are no record
         return {"added": {"a": 1}} | {name: add_fields(item) for name, item in value.items()}
     return value
 
