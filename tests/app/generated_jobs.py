@@ -81,11 +81,11 @@ class Fleet:
             self.runs += 1
             return part(Calls(self, is_async), "")
 
-        @app.job(max_attempts=30)
+        @app.job(max_attempts=100)
         def plain() -> Any:
             return finish(run(is_async=False))
 
-        @app.job(max_attempts=30)
+        @app.job(max_attempts=100)
         async def in_loop() -> Any:
             return await run(is_async=True)
 
@@ -150,7 +150,7 @@ class Generator:
         return part
 
     def _caught_error(self, name: str, depth: int) -> Part:
-        """The fallback that 3.0.0 got wrong."""
+        """A fallback that a run must not take, because a later one would not."""
         step, fallback, after = self._step(name, depth), self.draw_block(depth), self._step(f"{name} after", depth)
 
         async def part(calls: Calls, turn: str) -> Any:

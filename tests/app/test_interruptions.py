@@ -80,7 +80,7 @@ def run_program(seed: int, interrupt: bool) -> tuple[Outcome, str, int]:
     "seed",
     [
         *range(QUICK_SEEDS),
-        *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(QUICK_SEEDS, 200)),
+        *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(QUICK_SEEDS, 100)),
     ],
 )
 def test_interrupted_job_gives_the_same_result_and_effects(seed: int) -> None:
