@@ -32,6 +32,7 @@ function BatchCommands.show(ctx, input)
     'deleted_failures',
     'cancelled',
     'cancelled_by',
+    'reason',
     'incomplete',
     'created_by',
   }) do
@@ -79,7 +80,9 @@ local function change(ctx, batch_id, action)
   Calls.allow_writes(ctx)
   local _, row = Calls.run(ctx, require('batches.batch_close'), 'operator', batch_id, action)
   local fields = decode(row)
-  show(ctx, batch_id, action == 'close' and 'closed' or fields.cancelled and 'cancelled' or 'already completed')
+  local is_closed = action == 'close' and not fields.reason
+  show(ctx, batch_id, is_closed and 'closed' or fields.cancelled and 'cancelled' or 'already completed')
+  show(ctx, 'reason', fields.reason)
   show(ctx, 'status', fields.status)
   show(ctx, 'pending', fields.pending)
   show(ctx, 'stopping', fields.stopping ~= '0' and fields.stopping)

@@ -18,7 +18,7 @@ from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.invoke import find_running_job
 
-_openers = itertools.count()
+_openers = itertools.count(1)
 
 
 class JobBatch:
@@ -57,7 +57,7 @@ class JobBatch:
                 raise self._refuse(error.detail) from None
             raise
         with self._lock:
-            self._fill = self._fill or Fill(batch.batch_id, fence, opening, self._call, self._refuse)
+            self._fill = self._fill or Fill(batch.batch_id, fence, opening, self._may_skip, self._refuse)
         return batch.batch_id
 
     def _take_name(self, project: str) -> int:
@@ -75,6 +75,14 @@ class JobBatch:
             if self._opener is not None:
                 self._opener = None
                 self._context.run(self._run.free_batch, self._name, self._project or "", self._step)
+
+    def _may_skip(self) -> bool:
+        """Return whether the current code may be inside a step in the block, which a later run skips."""
+        call = current_call.get()
+        if call != self._call[: len(call)]:
+            return True
+        # A thread without the job's context cannot tell which step has started it.
+        return find_running_job() is None and self._run.has_steps_inside(self._call)
 
     def _refuse(self, reason: str) -> BaseException:
         return self._run.refuse(f"batch {safe_name(self._name)}: {reason}")

@@ -8,7 +8,6 @@ A job's batch is loaded like any that a job fills, with a key for each line (see
 
 import hashlib
 import json
-import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
@@ -228,10 +227,10 @@ def _load_some(caller: Caller, job: dict[str, Any], chunks: Iterator[_Chunk]) ->
 
 
 def open_fill(caller: Caller, name: str, project: str | None, job_id: str, fence: int) -> Operation[Fill]:
-    """Open the batch of a claimed job for `fill_lines`, by default in that job's project."""
+    """Open the batch of a claimed job for `fill_lines`, as the tool `batch_create` does."""
     if project is None:
         project = (yield from create_batch(caller, name, from_job=job_id, fence=fence)).project
-    batch, opening = yield from open_for_job(caller, name, project, job_id, fence, "", secrets.randbits(48))
+    batch, opening = yield from open_for_job(caller, name, project, job_id, fence, "", 0)
     return Fill(batch.batch_id, fence, opening)
 
 

@@ -94,8 +94,7 @@ class _Create(_BatchScript):
         if "from_job" not in arguments:
             return (new_id(), project, name)
         require_fence(arguments)
-        # The claim is the opener, so that a repeated call continues its opening.
-        return _encode_opening(name, project, arguments["from_job"], arguments["fence"], "", arguments["fence"])
+        return _encode_opening(name, project, arguments["from_job"], arguments["fence"], "", 0)
 
     def continuation(self, arguments: Fields, reply: Reply) -> ScriptArgs | None:
         if reply[0] != b"unchanged":
@@ -103,10 +102,10 @@ class _Create(_BatchScript):
         return self.encode({**arguments, "project": decode_text(reply[1])})
 
 
-def _encode_opening(name: str, project: str, job_id: str, fence: str, step: str, opener: str) -> ScriptArgs:
+def _encode_opening(name: str, project: str, job_id: str, fence: str, step: str, opener: int) -> ScriptArgs:
     identity = json.dumps([job_id, project, name, step, 0])  # stored batches have their IDs from exactly this text
     batch_id = derive_id(f"\n{identity}")  # a job's `id_seed` cannot have a newline, so no job can take this ID
-    return (batch_id, project, name, encode_id(job_id), fence, opener, secrets.token_hex(16))
+    return (batch_id, project, name, encode_id(job_id), fence, f"{fence} {opener}", secrets.token_hex(16))
 
 
 class _Close(_BatchScript):
@@ -161,7 +160,7 @@ def open_for_job(
 
     Args:
         step: The name of the `Job.step` that opens it, or an empty string.
-        opener: Tells the run's openings apart. Each must name the jobs of the earlier ones.
+        opener: Tells the run's openings apart. Each must name the jobs of the earlier ones. The tool has 0.
 
     Raises:
         JobNotFound: The job is missing or outside the caller's grants.
@@ -178,7 +177,7 @@ def _open_for_job(
     CREATE.validate({"name": name, "project": project})
     check_integer("opener", opener, 0, 2**53)
     check_name("step", step, empty=True)
-    arguments = _encode_opening(name, project, job_id, check_fence(fence), step, f"{fence} {opener}")
+    arguments = _encode_opening(name, project, job_id, check_fence(fence), step, opener)
     _effect, row, secret, number = yield from caller.run_script("batch_create", *arguments)
     return decode_batch(row), secret.decode(), number
 

@@ -118,6 +118,20 @@ def test_later_runs_may_add_jobs_reorder_them_and_stop_early(app: App, inline: I
     assert (sorted(jobs.pages), list_statuses(app)) == ([1, 1, 2, 3], ["completed"])
 
 
+def test_jobs_from_the_threads_of_a_finished_step_need_not_be_named_again(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+
+    @app.job
+    def split() -> None:
+        with app.batch("document") as batch, ThreadPoolExecutor(2) as threads:
+            current_job().step("add", lambda: len(list(threads.map(jobs.page.options(batch=batch).enqueue, [1, 2]))))
+            fail_first_run()
+
+    split.enqueue().result()
+    inline.drain()
+    assert (sorted(jobs.pages), list_statuses(app)) == ([1, 2], ["completed"])
+
+
 def test_job_from_the_handling_of_an_error_need_not_be_named_again(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
 

@@ -15,7 +15,14 @@ from shampoo_queue.cli import streams, values
 from shampoo_queue.cli.invocation import Command, FilterOption, Group, SharedOption, current
 from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.cli.shared_options import caller_options, connect_client, parse_int, parse_whole_seconds, read_stdin
-from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, Unauthenticated, Unavailable, UnknownTool
+from shampoo_queue.contract.errors import (
+    BatchClosed,
+    InvalidArgument,
+    JobNotFound,
+    Unauthenticated,
+    Unavailable,
+    UnknownTool,
+)
 from shampoo_queue.contract.strict_json import InvalidJson, load_document
 from shampoo_queue.contract.validation import describe_limits, non_null_schema
 from shampoo_queue.operations.tools import call_tool
@@ -43,6 +50,7 @@ _FOUND_FIELDS = {
 _SELECTING_TOOLS = ("batch_list", "job_claim", "job_list", "lane_list")
 # The arguments that act as filters in `_SELECTING_TOOLS`.
 _FILTERS = ("batch_id", "kind", "lane_id", "name", "owner", "project", "quorum_id", "state", "status")
+_FINAL_REFUSALS = (BatchClosed.details["filled"], InvalidArgument.details["mismatched"])
 # Keeps a tool's arguments apart from the shared options. Otherwise --principal and --as would set the same value.
 _ARGUMENT_PREFIX = "argument_"
 
@@ -222,6 +230,9 @@ def run_as_job[T](run: Callable[[dict[str, Any]], T]) -> T:
         except JobNotFound as error:
             if not error.message.endswith(JobNotFound.details["from_job"]):
                 raise
+        except (BatchClosed, InvalidArgument) as error:
+            current().fails_job = error.message.endswith(_FINAL_REFUSALS)
+            raise
     return run({})
 
 

@@ -53,7 +53,7 @@ class Fill:
     """One opening of a batch by its filler. Threads may share it.
 
     Args:
-        call: The steps that enclose the batch.
+        may_skip: Returns whether a later run may skip the current code, although it is inside the block.
         refuse: Returns the exception for a job that comes after the batch's close, given the reason.
 
     Attributes:
@@ -66,7 +66,7 @@ class Fill:
         batch_id: str,
         fence: int,
         opening: Opening | None = None,
-        call: CallPath = (),
+        may_skip: Callable[[], bool] = lambda: False,
         refuse: Callable[[str], BaseException] = BatchClosed,
     ) -> None:
         self.batch_id = batch_id
@@ -74,7 +74,7 @@ class Fill:
         self.has_ended = False
         self.has_closed = False
         self._fence = fence
-        self._call = call
+        self._may_skip = may_skip
         self._refuse = refuse
         self._lock = threading.Lock()
         # Both are by digest and call, so a step that is repeated names the same jobs again.
@@ -96,10 +96,8 @@ class Fill:
         return FillKey(self.batch_id, self._fence, digest, occurrence, self.opening.number, self._requires_jobs(), call)
 
     def _requires_jobs(self) -> bool:
-        """Return whether a later run must name what the current code names. It may skip the steps inside the block."""
-        call = current_call.get()
-        is_in_inner_step = call != self._call[: len(call)]
-        return bool(self.opening.number) and not (self.has_ended or is_in_inner_step)
+        """Return whether a later run must name what the current code names."""
+        return bool(self.opening.number) and not (self.has_ended or self._may_skip())
 
     def free_key(self, key: FillKey) -> None:
         """Give the key of a job that was not created to its next occurrence."""

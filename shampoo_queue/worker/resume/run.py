@@ -16,7 +16,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_delay
 from shampoo_queue.operations.jobs.filling import current_fill
-from shampoo_queue.operations.jobs.running_step import current_call, current_step
+from shampoo_queue.operations.jobs.running_step import CallPath, current_call, current_step
 from shampoo_queue.operations.jobs.values import check_value_name, encode_plain
 from shampoo_queue.worker.decisions.exceptions import Fail, Lost, Suspended, mark_implicit, record_decision
 from shampoo_queue.worker.lease_handle import LeaseHandle
@@ -319,6 +319,11 @@ class Run:
         """Let the run open a batch again, because its block has raised."""
         with self._lock:
             self._scopes.free(self._scopes.find(current_call.get()), ("batch", name, project, step))
+
+    def has_steps_inside(self, path: CallPath) -> bool:
+        """See `Scopes.has_steps_inside`."""
+        with self._lock:
+            return self._scopes.has_steps_inside(path)
 
     def announce_closes(self) -> None:
         """Tell the queue of the closes in an outbox. Call it before a wait, and before a step hides them from a run."""

@@ -89,6 +89,10 @@ class Scopes:
         """Return the scope of the code that has this `current_call`."""
         return self._running.get(path, self.handler)
 
+    def has_steps_inside(self, path: CallPath) -> bool:
+        """Return whether a step is running inside the code that has this `current_call`."""
+        return any(each[:-1] == path for each in self._running)
+
     def reserve(self, scope: Scope, name: Name) -> bool:
         """Use a name, unless it is in use. Return whether it was free."""
         if name in self._names:

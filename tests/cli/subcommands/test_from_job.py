@@ -19,11 +19,19 @@ class Command:
         self.cli = cli
         self.client = cli.queue.shampoo.client("c")
         self.job_id = self.client.enqueue(kind="split", project="acme").job_id
+        self.claim()
+
+    def claim(self) -> None:
         self._claim = self.client.job_claim(kind="split")
 
     def crash(self) -> None:
         self.client.release(self._claim)
-        self._claim = self.client.job_claim(kind="split")
+        self.claim()
+
+    def retry(self) -> None:
+        self.client.fail(self._claim)  # tells the queue that a cancelled run has stopped
+        self.client.retry(self.job_id)
+        self.claim()
 
     def run(self, line: str, input: bytes = b"", **env: str) -> CliResult:
         claim = {"SHAMPOO_JOB_ID": self.job_id, "SHAMPOO_JOB_FENCE": str(self._claim.fence)}
@@ -66,12 +74,20 @@ def test_run_with_other_lines_fails_its_job(command: Command) -> None:
     result = command.load("ac")
     assert (result.status, result.json["cancelled"], command.list_payloads()) == (1, True, [])
     assert "earlier run" in (command.client.job(command.job_id).reason or "")
+    command.retry()
+    assert command.load("ac").status == 65
+
+
+def test_load_continues_what_its_run_has_begun(command: Command) -> None:
+    batch_id = command.run("call batch_create --name pages").json["batch_id"]
+    follow_up = command.run(f"""call job_enqueue --kind combine --after '["{batch_id}"]'""").json["job_id"]
+    assert (command.load("ab").json["status"], command.client.job(follow_up).status) == ("running", "blocked")
 
 
 def test_closed_batch_refuses_a_new_line(command: Command) -> None:
     command.load("ab")
     result = command.load("abc")
-    assert (result.status, "line 3: its job has closed it" in result.err) == (1, True)
+    assert (result.status, "line 3: its job has closed it" in result.err) == (65, True)
     assert command.list_payloads() == ["a", "b"]
 
 

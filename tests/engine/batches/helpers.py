@@ -69,6 +69,15 @@ def open_batch(client: Client, claim: JobClaimResult, name: str = "b") -> str:
     return batch.batch_id
 
 
+def leave_out_a_job(client: Client) -> str:
+    """Return an open batch that has a job which its filler's latest claim has not named."""
+    claim = start_filler(client)
+    batch_id = client.batch_create("b", from_job=claim.job_id, fence=claim.fence).batch_id
+    client.enqueue(kind="k", batch_id=batch_id, from_job=claim.job_id, fence=claim.fence)
+    client.release(claim)
+    return open_batch(client, client.job_claim(kind="filler"))
+
+
 def fan_out(client: Client, claim: JobClaimResult, count: int, name: str = "b", **options: Any) -> str:
     """Open, fill and close a batch as a claimed job. Its jobs have the kind ``k`` by default."""
     batch_id = open_batch(client, claim, name)

@@ -12,7 +12,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract.errors import JobAlreadyTerminal
 from shampoo_queue.contract.states import CompletionOutcome
 from shampoo_queue.server.ui.pages import batches
-from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
+from tests.engine.batches.helpers import counts, fill, finish, follow, leave_out_a_job, statuses
 from tests.server.ui.helpers import MARKUP, Browser, SignIn, check_page, find_link, list_job_ids, read_flash
 from tests.support.cli import Cli, on_terminal
 from tests.support.http_server import RunningServer
@@ -106,6 +106,12 @@ def test_batch_that_is_still_being_filled_is_not_closed(ada: Browser, client: Cl
     assert read_flash(ada.send(form)).startswith("Nothing was done")
     assert read_flash(ada.send(ada.find_form(path, "Close batch"))) == "Batch closed."
     assert counts(client, batch_id) == ("running", 2, 0, 0)
+
+
+def test_close_that_cancels_a_jobs_batch_says_why(ada: Browser, client: Client) -> None:
+    path = f"/ui/batches/{leave_out_a_job(client)}"
+    assert read_flash(ada.send(ada.find_form(path, "Close batch"))) == "Batch cancelled."
+    assert "jobs from an earlier run" in check_page(ada.get(path)).text
 
 
 def test_failures_are_retried_and_a_batch_is_cancelled(ada: Browser, client: Client) -> None:
