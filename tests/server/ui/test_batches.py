@@ -305,5 +305,6 @@ def test_batch_says_why_it_has_failed_although_its_jobs_completed(queue: Queue, 
     ada.send(ada.find_form(find_link(ada, path, "Undo the cancellation"), "Retry 3 jobs"))
     finish(client, "completed", "completed", "completed")
     assert counts(client, batch_id) == ("failed", 0, 3, 0)
+    assert "cancelled while open" in check_page(ada.get("/ui/batches")).text
     for text in (check_page(ada.get(path)).text, on_terminal(Cli(queue), "batch", "show", batch_id)):
         assert "cancelled while open" in text and "may lack jobs" in text
