@@ -33,7 +33,7 @@ local function check_rights(ctx, project, name)
 end
 
 -- Returns a new batch, or nil and an error.
-local function create(ctx, batch_id, project, name)
+local function create(ctx, batch_id, project, name, filler)
   if ctx.is_full then
     return nil, 'OOM'
   end
@@ -41,8 +41,7 @@ local function create(ctx, batch_id, project, name)
     return nil, 'LIMIT_REACHED batches'
   end
 
-  -- Delete old batches here too, so that they do not pile up while no worker is running.
-  BatchUpkeep.step_if_due(ctx)
+  local is_upkeep_due = ctx.batches_due <= ctx.now
   local event = tonumber(Events.newest(ctx))
   Batches.set({ key = ctx.prefix .. 'batch:' .. batch_id }, {
     name = name,
@@ -59,7 +58,15 @@ local function create(ctx, batch_id, project, name)
   Batches.remember(ctx, batch_id, nil)
   local batch = Batches.get(ctx, batch_id)
   Batches.index(ctx, batch)
+  if filler then
+    BatchParents.set_filler(ctx, batch, filler.id)
+  end
   Idempotency.store(ctx, batch_id)
+  -- Delete old batches here too, so that they do not pile up while no worker is running. The step comes last, because
+  -- it may cancel the filler, and that must reach the new batch.
+  if is_upkeep_due then
+    BatchUpkeep.step(ctx)
+  end
   return batch
 end
 
@@ -132,12 +139,11 @@ local function open_for_job(ctx, first_id, project, name, job_id, fence, opener,
   elseif batch then
     open_again(ctx, batch, job, opener)
   else
-    batch, problem = create(ctx, batch_id, project, name)
+    batch, problem = create(ctx, batch_id, project, name, job)
     if not batch then
       return nil, problem
     end
     Batches.set(batch, { opened_by = opener, opening = 1 })
-    BatchParents.set_filler(ctx, batch, job.id)
   end
   return { 'written', BatchViews.row(ctx, batch), keep_secret(ctx, batch, secret), batch.opening }
 end

@@ -60,6 +60,15 @@ def test_batches_stop_before_their_running_job_has(queue: Queue, client: Client)
     assert statuses(client, after) == ["blocked"]
 
 
+def test_batch_is_cancelled_if_the_call_that_opens_it_cancels_its_job(queue: Queue, client: Client) -> None:
+    root = start_filler(client)
+    fan_out(client, root, 1)
+    child = client.job_claim(kind="k")
+    queue.shampoo.ops.cancel(root.job_id, "stop")
+    lower = open_batch(client, child)
+    assert (statuses(client, child.job_id), client.batch(lower).cancelled) == (["failed"], True)
+
+
 def test_failure_leaves_a_closed_batch_running_until_the_job_is_cancelled(queue: Queue, client: Client) -> None:
     claim = start_filler(client, max_attempts=1)
     batch_id = fan_out(client, claim, 1)
