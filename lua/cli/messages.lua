@@ -6,7 +6,6 @@ local Views = require('engine.views.views')
 
 local LITERALS = { ['true'] = true, ['false'] = true, null = true }
 local MAX_JOBS = 20
-local MAX_QUEUES = 5000 -- the list is oldest first within this many
 local Messages = {}
 
 local function is_number(token)
@@ -61,23 +60,19 @@ function Messages.send(ctx, input)
   Calls.show(ctx, 'warning', awaited and 'the job still waits for another message: ' .. awaited)
 end
 
--- The cursor is `<job cursor>/<queue cursor>`, with the two cursors that job_list_by_status.lua takes.
 function Messages.waiting(ctx, input)
-  local from, page = (input.cursor or '/'):match('^(.-)/(.*)')
-  if not (from == '' or from and from:find('^%d+:.')) then
+  if input.cursor and not input.cursor:find('^%d+:.') then
     Calls.fail('ERR FROM needs a cursor from a reply')
   end
   local filters = cjson.encode({ status = 'delayed', inbox = input.message or '' })
   local script = require('queries.job_list_by_status')
-  local _, later, rows, next_page =
-    Calls.run(ctx, script, 'operator', '1', from, MAX_JOBS, filters, page, '', '', MAX_QUEUES)
+  local _, cursor, rows = Calls.run(ctx, script, 'operator', '1', input.cursor or '', MAX_JOBS, filters, '')
   Calls.show(ctx, 'waiting', #rows .. ' shown')
   for _, row in ipairs(rows) do
     local job = Views.job(ctx, row[2][2])
     Calls.show(ctx, job.id .. ' ' .. job.kind, Text.describe_wait(ctx, job))
   end
-  local cursor = later ~= '' and later .. '/' .. page or next_page ~= '' and '/' .. next_page
-  Calls.show(ctx, 'more', cursor and 'repeat with FROM ' .. cursor)
+  Calls.show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
 end
 
 return Messages

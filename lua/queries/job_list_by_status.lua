@@ -5,8 +5,8 @@
 -- timers.lua moves it from a lease index to `expired` or `exhausted`, so that move does not disturb the order.
 -- Flags:     no-writes
 -- Arguments: direction (1 or -1), job cursor, count, filters (as in job_list, but a status is required), queue cursor,
---            'details' or '', a queue cursor at which to end or '', optionally the number of queues in a page. The
---            filter `inbox` lists the jobs that wait for the message of that name, or with '' for any (see inbox.lua)
+--            'details' or '', a queue cursor at which to end or ''. The filter `inbox` lists the jobs that wait for
+--            the message of that name, or with '' for any (see inbox.lua)
 -- Reply:     time, next job cursor ('' at the end), the jobs (as in job_list), next queue cursor
 -- Errors:    with the filter `batch_id`: BATCH_NOT_FOUND
 -- Cost:      O(grants), O(log^2 N) per queue, and O(log N) per job for at most MAX_READ jobs
@@ -104,7 +104,7 @@ local function open_queue(ctx, merge, queue, filters)
   end
 end
 
-return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor, details, last_queue, max_queues)
+return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor, details, last_queue)
   local page = Views.new_page(count, filters, details)
   filters = page.filters
   if filters.batch_id then
@@ -123,9 +123,11 @@ return Script.query(function(ctx, direction, cursor, count, filters, queue_curso
       advance(merge, open_range(ctx, merge, ctx.prefix .. index, 'all'))
     end
     queue_cursor = ''
+  elseif filters.inbox and ctx.has_wildcard and not (filters.project or filters.kind) then
+    queues, queue_cursor = { Inbox.ALL_QUEUES }, ''
   else
     local last = last_queue ~= '' and last_queue
-    queues, queue_cursor = Stats.queues(ctx, queue_cursor, filters.project, filters.kind, last, tonumber(max_queues))
+    queues, queue_cursor = Stats.queues(ctx, queue_cursor, filters.project, filters.kind, last)
   end
   for _, queue in ipairs(queues) do
     open_queue(ctx, merge, queue, filters)

@@ -1,7 +1,8 @@
--- Lists the delayed jobs that wait for a message, by the time since which they wait. Each is in two sorted sets:
+-- Lists the delayed jobs that wait for a message, by the time since which they wait. Each is in four sorted sets:
 --
 --   inbox:<project>:<kind>:          all such jobs of its queue
 --   inbox:<project>:<kind>:<name>    those that wait for the message of this name
+--   inbox:*::, inbox:*::<name>       the same for all queues, so that a listing need not visit each
 --
 -- A job has the field `waiting_since` exactly while it is listed. It stays in the index `delayed` too, and leaves both
 -- together (see index.lua).
@@ -11,7 +12,7 @@ local Values = require('engine.store.values')
 
 local call = redis.call
 local MAX_DUE_CHECKED = 100
-local Inbox = {}
+local Inbox = { ALL_QUEUES = { project = '*', kind = '' } }
 
 -- Returns the key that lists a queue's jobs which wait for the message `name`, or with '' for any message.
 function Inbox.key(ctx, queue, name)
@@ -26,8 +27,12 @@ end
 
 -- Returns the keys that list a job which has `waiting_since`.
 function Inbox.keys(ctx, job)
-  local name = Inbox.name(job)
-  return { Inbox.key(ctx, job, ''), name and Inbox.key(ctx, job, name) }
+  local keys = {}
+  for _, name in ipairs({ '', Inbox.name(job) }) do
+    table.insert(keys, Inbox.key(ctx, job, name))
+    table.insert(keys, Inbox.key(ctx, Inbox.ALL_QUEUES, name))
+  end
+  return keys
 end
 
 -- Returns the name of the message that a job still lacks, and the time at which it first waited for it.

@@ -40,7 +40,7 @@ def count_waiting(client: Client) -> tuple[int, float]:
 
 
 @pytest.mark.parametrize("engine", ENGINES, indirect=True)
-def test_waiting_jobs_are_listed_oldest_first(boss: Client, clock: Clock) -> None:
+def test_waiting_jobs_are_listed_oldest_first(queue: Queue, boss: Client, clock: Clock) -> None:
     waits = [("approval", "k", "p", None), ("a:b %", "k:%", "a:b", 50), ("approval", "other", "a:b", 20)] * 2
     job_ids = []
     for name, kind, project, timeout in waits:
@@ -50,7 +50,9 @@ def test_waiting_jobs_are_listed_oldest_first(boss: Client, clock: Clock) -> Non
     boss.enqueue(kind="k", project="p")
     boss.defer(boss.job_claim(), delay_seconds=100)
 
-    assert list_inbox(boss) == job_ids
+    auditor = queue.principal("auditor", "*")
+    assert list_inbox(boss) == list_inbox(auditor) == job_ids
+    assert list_inbox(auditor, waiting_for="a:b %") == list_inbox(auditor, kind="k:%") == job_ids[1::3]
     assert list_inbox(boss, waiting_for="a:b %") == list_inbox(boss, kind="k:%") == job_ids[1::3]
     assert list_inbox(boss, waiting_for="approval", project="p", status="delayed") == job_ids[::3]
     assert list_inbox(boss, waiting_for="nothing") == []
@@ -181,7 +183,7 @@ def test_job_get_names_what_the_job_has_saved(boss: Client) -> None:
 def test_doctor_repairs_the_inbox(queue: Queue, boss: Client, damage: str) -> None:
     job_id = ask(boss)
     if damage == "lost":
-        queue.command("DEL", queue.key("inbox", "p", "k", ""), queue.key("inbox", "p", "k", "approval"))
+        queue.command("DEL", queue.key("inbox", "*", "", ""), queue.key("inbox", "p", "k", "approval"))
     elif damage == "stale":
         queue.command("ZADD", queue.key("inbox", "p", "k", "finance"), 1, job_id)
     else:
