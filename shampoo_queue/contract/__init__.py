@@ -10,6 +10,8 @@ from shampoo_queue.contract.results import Attempt as Attempt
 from shampoo_queue.contract.results import AttemptError as AttemptError
 from shampoo_queue.contract.results import BatchInfo as BatchInfo
 from shampoo_queue.contract.results import BatchListResult as BatchListResult
+from shampoo_queue.contract.results import BatchResult as BatchResult
+from shampoo_queue.contract.results import BatchResultsResult as BatchResultsResult
 from shampoo_queue.contract.results import FailedAttempt as FailedAttempt
 from shampoo_queue.contract.results import JobClaimResult as JobClaimResult
 from shampoo_queue.contract.results import JobCompleteResult as JobCompleteResult

@@ -11,11 +11,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Literal, cast
 
-from shampoo_queue.contract import BatchInfo, BatchListResult, safe_name
+from shampoo_queue.contract import BatchInfo, BatchListResult, BatchResult, BatchResultsResult, safe_name
 from shampoo_queue.contract import limit as get_limit
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.contract.option_types import Duration, to_seconds
-from shampoo_queue.contract.results import BatchResult, BatchResultsResult
 from shampoo_queue.contract.states import BATCH_STATUSES, BatchStatus
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import ScriptArgs, check_fence, check_integer, check_name, new_id
