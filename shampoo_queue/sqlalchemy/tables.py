@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import lru_cache
+from itertools import starmap
 from typing import Any
 
 import sqlalchemy as sa
@@ -173,9 +174,17 @@ def _build_select(now: Any, count: int) -> Any:
 
 def _restrict(statement: Any, where: Mapping[str, Any]) -> tuple[Any, dict[str, Any]]:
     """Return a statement with the conditions, and its parameters. A suffix keeps their names from being a column's."""
-    where = {key if "__" in key else f"{key}__eq": value for key, value in where.items()}
+    where = dict(starmap(_simplify, where.items()))
     shape = tuple((key, value if isinstance(value, sa.ColumnElement) else None) for key, value in where.items())
     return _build_where(statement, shape), {key: where[key] for key, clock in shape if clock is None}
+
+
+def _simplify(key: str, value: Any) -> tuple[str, Any]:
+    """SQLAlchemy rewrites a statement with `IN` at each execution, so compare with a single value directly."""
+    name, _, suffix = key.partition("__")
+    if suffix == "in" and len(value) == 1:
+        return f"{name}__eq", value[0]
+    return f"{name}__{suffix or 'eq'}", value
 
 
 @lru_cache

@@ -16,6 +16,8 @@ from shampoo_queue.sqlalchemy.endings import choose_offload, follow_session
 from shampoo_queue.sqlalchemy.store import SqlStore
 from shampoo_queue.sqlalchemy.tables import OUTBOX, SqlTable
 
+_A_WRITE = OUTBOX.update()  # for which a routing session gives its primary
+
 
 class SessionAdapter:
     """The `TransactionAdapter` of a session, or of the current one of a scoped session.
@@ -80,7 +82,7 @@ class SessionAdapter:
         """Return the session's engine or connection for the outbox's database."""
         binds = list(self._session.binds.values())
         with suppress(UnboundExecutionError):
-            binds.insert(0, self._session.get_bind(clause=OUTBOX.update()))  # a routing session gives its primary
+            binds.insert(0, self._session.get_bind(clause=_A_WRITE))
         for bind in binds:
             if self._store.is_same_database(bind):
                 return bind
