@@ -158,7 +158,7 @@ def create_jobs(client: Client, jobs: Sequence[PendingJob], duplicates: dict[str
     for job, result in zip(jobs, _call(client, [job.following(duplicates) for job in jobs]), strict=True):
         if isinstance(result, CallError):
             errors[job.job_id] = result
-        elif "unique_key" in job.options:
+        elif result:
             watched_answers.get(job.job_id, Answers())[job.job_id] = result.job_id
             if result.job_id != job.job_id:
                 duplicates[job.job_id] = result.job_id
