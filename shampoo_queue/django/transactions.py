@@ -43,23 +43,15 @@ class DjangoAdapter:
         """
         outbox = shipment.outbox
         databases = [alias for alias in self._hooks if alias not in find_layout().replicas]
-        saved: list[str] = []
-        if not self._is_test:
-            if outbox is None:
-                raise _refuse(dict.fromkeys(self._hooks, "the app is not installed"))
-            saved, problems = _save(outbox, shipment, databases)
-            is_manual = any(_is_manual(connections[alias]) for alias in databases)
-            if not saved or (is_manual and problems):
-                raise _refuse(problems or dict.fromkeys(self._hooks, "it is a read replica"))
-            for alias, problem in problems.items():
-                if alias in find_layout().outboxes and not connections[alias].needs_rollback:
-                    _warn_of_table(alias, problem)
-            shipment.note_saved()
-            if is_manual:  # Django calls nothing at a `commit()` with autocommit off, so the sweeps send such jobs
-                shipment.note_unknown(threading.get_ident())
-                outbox.sweeper.wake_if_due()
-                then()
-                return
+        if outbox is None and not self._is_test:
+            raise _refuse(dict.fromkeys(self._hooks, "the app is not installed"))
+        saved = _save(outbox, shipment, databases) if outbox else []
+        # Django calls nothing at a `commit()` with autocommit off, so the sweeps send such jobs.
+        if outbox and _has_manual(databases):
+            shipment.note_unknown(threading.get_ident())
+            outbox.sweeper.wake_if_due()
+            then()
+            return
 
         def send() -> None:
             shipment.note_ended(is_committed=True)
@@ -147,8 +139,12 @@ def _is_manual(connection: Any) -> bool:
     return not connection.autocommit
 
 
-def _save(outbox: Outbox, shipment: Shipment, databases: Sequence[str]) -> tuple[list[str], dict[str, str]]:
-    """Write the jobs in the transactions of these databases. Return those that took them, and the others' reasons."""
+def _has_manual(databases: Sequence[str]) -> bool:
+    return any(_is_manual(connections[alias]) for alias in databases)
+
+
+def _save(outbox: Outbox, shipment: Shipment, databases: Sequence[str]) -> list[str]:
+    """Write the jobs in the transactions of these databases. Return those that took them."""
     columns = outbox.build_rows(shipment.jobs)
     problems = {}
     for alias in databases:
@@ -158,11 +154,18 @@ def _save(outbox: Outbox, shipment: Shipment, databases: Sequence[str]) -> tuple
             problems[alias] = "its transaction can only roll back"
         elif problem := DjangoTable(alias).insert(columns, databases):
             problems[alias] = problem
-    return [alias for alias in databases if alias not in problems], problems
+    saved = [alias for alias in databases if alias not in problems]
+    if not saved or (problems and _has_manual(databases)):
+        raise _refuse(problems)
+    for alias, problem in problems.items():
+        if alias in find_layout().outboxes and not connections[alias].needs_rollback:
+            _warn_of_table(alias, problem)
+    shipment.note_saved()
+    return saved
 
 
 def _refuse(problems: dict[str, str]) -> ConfigurationError:
-    causes = "; ".join(f"database {alias}: {problem}" for alias, problem in problems.items())
+    causes = "; ".join(f"database {alias}: {problem}" for alias, problem in problems.items()) or "it is on a replica"
     return ConfigurationError(f"this transaction has no outbox, so an outage could lose its job ({causes}). {CURES}")
 
 
