@@ -13,6 +13,7 @@ from benchmarks import (
     commands,
     comparison,
     cost,
+    database_peers,
     depth,
     lowering,
     outbox,
@@ -43,6 +44,8 @@ BENCHMARKS: dict[str, Callable[[Options], Table | str]] = {
     "typed": typed.measure_typed,
     "batches": batches.measure_batches,
     "outbox": outbox.measure_outbox,
+    "transactions": database_peers.measure_transactions,
+    "workflows": database_peers.measure_workflows,
     "resume": resume.measure_resume,
     "startup": startup.measure_startup,
     "commands": commands.measure_commands,
@@ -54,11 +57,12 @@ def main(argv: list[str] | None = None) -> None:
     """Run the selected benchmarks. Exits with an error if any queue fails to install or run."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
     parser.add_argument("benchmark", nargs="?", choices=BENCHMARKS, help="default: all")
-    parser.add_argument("--queues", nargs="+", choices=QUEUES, default=list(QUEUES), help="default: all")
+    names = [*QUEUES, *database_peers.DATABASE_PEERS]
+    parser.add_argument("--queues", nargs="+", choices=names, default=names, help="default: all")
     parser.add_argument("--server", default="redis-server", help="server binary (default: %(default)s)")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplier for job counts (default: 1)")
     parser.add_argument("--rounds", type=int, help="repetitions of timed measurements (default: 3; 6 for ratios)")
-    parser.add_argument("--baseline", type=Path, help="checkout that `startup` compares with (default: this one)")
+    parser.add_argument("--baseline", type=Path, help="checkout that `startup` and `transactions` compare with")
     parser.add_argument("--rows", default="", metavar="REGEX", help="rows of `width`, such as 'batch.*HTTP'")
     parser.add_argument("--publish", action="store_true", help="write the results to docs/performance.md")
     args = parser.parse_args(argv)
@@ -67,10 +71,12 @@ def main(argv: list[str] | None = None) -> None:
     if args.publish and args.rows:
         parser.error("--publish writes the whole table; leave out --rows")
     binary = os.path.abspath(args.server) if os.sep in args.server else args.server
+    queues = [name for name in args.queues if name in QUEUES]
+    peers = [name for name in args.queues if name not in QUEUES]
     try:
         for name in [args.benchmark] if args.benchmark else BENCHMARKS:
             rounds = args.rounds or (6 if name == "ratios" else 3)
-            options = Options(binary, args.queues, args.scale, rounds, args.baseline, args.rows)
+            options = Options(binary, queues, args.scale, rounds, args.baseline, args.rows, peers)
             conditions = report.describe_run(options)
             table = BENCHMARKS[name](options)
             print(f"## {name}\n\n{format_table(table)}\n")

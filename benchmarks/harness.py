@@ -39,6 +39,7 @@ class Options:
     rounds: int
     baseline: Path | None = None
     rows: str = ""
+    database_peers: Sequence[str] = ()
 
     def scaled(self, jobs: float) -> int:
         """Apply ``--scale`` to a job count."""

@@ -14,15 +14,15 @@ VENDORS = ["sqlite", *(pytest.param(name, marks=pytest.mark.integration) for nam
 
 
 @contextmanager
-def run_databases(vendor: str, *names: str) -> Iterator[int]:
-    """Yield the port of a `postgresql` or `mariadb` server. Its databases have Latin-1, which stores few letters."""
+def run_databases(vendor: str, *names: str, encoding: str = "latin1") -> Iterator[int]:
+    """Yield the port of a `postgresql` or `mariadb` server. The default encoding stores few letters."""
     if vendor == "postgresql":
         import psycopg
 
         with run_postgres(ROLE) as port:
             with psycopg.connect(host=HOST, port=port, user=ROLE, dbname="postgres", autocommit=True) as connection:
                 for name in names:
-                    connection.execute(f"CREATE DATABASE \"{name}\" TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'")
+                    connection.execute(f"CREATE DATABASE \"{name}\" TEMPLATE template0 ENCODING {encoding} LOCALE 'C'")
             yield port
         return
     import pymysql
@@ -31,5 +31,5 @@ def run_databases(vendor: str, *names: str) -> Iterator[int]:
     with run_mariadb() as port:
         with closing(pymysql.connect(host=HOST, port=port, user=ROLE)) as client, client.cursor() as cursor:
             for name in names:
-                cursor.execute(f"CREATE DATABASE `{name}` CHARACTER SET latin1")
+                cursor.execute(f"CREATE DATABASE `{name}` CHARACTER SET {encoding}")
         yield port
