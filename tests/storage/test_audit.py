@@ -91,6 +91,8 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
         sample.star.complete(parent)
         set_retention(sample.queue, keep_jobs=0)
         prune_jobs(sample.queue)
+    if family == "inbox":
+        sample.star.call("job_defer", {"job_id": sample.star.job_claim().job_id, "waiting_for": "approval"})
     if family == "result":
         sample.star.complete(sample.star.job_claim(), result=1)
     if family == "errors":
