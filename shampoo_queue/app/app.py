@@ -338,10 +338,10 @@ class App:
         Add jobs with `.options(batch=batch)`. To run a job at the end, put the batch in its `after` or `after_any`.
 
         Inside a job, the block is safe to repeat: each run gets the same batch, and each job that the block enqueues
-        is created once.
+        is created once. A run that enqueues other jobs than an earlier one fails, so choose them in a step.
 
         Args:
-            name: A label of up to 128 characters. It need not be unique.
+            name: A label of up to 128 characters. Inside a job it identifies the batch, so a run uses it once.
             project: The project of its jobs. Defaults to that of a job which is enqueued here.
 
         Examples:
