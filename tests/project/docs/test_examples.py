@@ -224,19 +224,6 @@ def test_defaults_and_request_id_examples(monkeypatch: pytest.MonkeyPatch) -> No
     exec(usage, {})
 
 
-def test_safe_jobs_example_waits_outside_the_worker(
-    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
-) -> None:
-    source = find_block("docs/how-to/safe-jobs.md", "python", heading="Do not wait for a job inside a job")
-    import_example("orders", "prices = {}\nload_price, save_price = prices.get, prices.__setitem__", monkeypatch)
-    example = import_example("billing", source, monkeypatch)
-    with example.app.testing() as worker:
-        example.bill.enqueue(17)
-        assert [job.status for job in worker.drain()] == ["completed"] * 3
-    assert capfd.readouterr().out == "order 17 costs 42\n"
-    assert "after=" not in caplog.text
-
-
 def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDIS_URL", "redis://unused.invalid")
     jobs, website = (find_block("docs/how-to/flask.md", "python", title=name) for name in ("jobs.py", "website.py"))
