@@ -14,6 +14,7 @@ from benchmarks.harness import Options, Row, median_row
 from benchmarks.queues import QUEUES, Deployment, Queue
 from benchmarks.width.features import FEATURES
 from benchmarks.width.run import measure_width
+from scripts.generate import ROOT
 from tests.support.servers import valkey
 
 
@@ -38,6 +39,7 @@ def run(benchmark: str, queue: str) -> None:
         ("scale", "shampoo", "node 3, µs per job"),
         ("http", "shampoo", "ratio"),
         ("resume", "shampoo", "server CPU µs"),
+        ("workflows", "shampoo", "child µs"),
         ("typed", "shampoo", "ratio"),
         ("startup", "shampoo", "CPU ratio"),
         ("commands", "shampoo", "Git commands a task"),
@@ -48,6 +50,16 @@ def test_benchmark_prints_a_table(benchmark: str, queue: str, column: str, capsy
     lines = [line for line in capsys.readouterr().out.splitlines() if line.startswith("|")]
     headings, *_, last_row = ([cell.strip() for cell in line.split("|")] for line in lines)
     assert float(last_row[headings.index(column)].replace(",", "")) > 0
+
+
+@pytest.mark.slow
+def test_transactions_benchmark_compares_each_adapter_with_the_baseline(page: Path) -> None:
+    options = ["--queues", "shampoo", "--server", valkey(), "--scale", "0.002", "--rounds", "1"]
+    main(["transactions", *options, "--baseline", str(ROOT), "--publish"])
+    _, results = page.read_text("utf-8").split("<!-- results: transactions -->")
+    for adapter in ("SQLAlchemy", "Django"):
+        assert re.search(rf"shampoo_queue, {adapter}( \| +-?[\d.,]+){{3}} \|\n", results)
+    assert "--scale 0.002" in results.partition("<!-- end -->")[0]
 
 
 @pytest.mark.slow
