@@ -39,11 +39,9 @@ def site(
             connection = {"url": server.url, "token": token, "project": "shop"}
         site = Site(queue, client, sys.modules["tests.django.shop.tasks"], connection)
         # Give each test its own connections and outboxes.
-        create_app = backend._shared_app.__wrapped__
         monkeypatch.setattr(
-            backend, "_shared_app", cache(lambda **options: stack.enter_context(closing(create_app(**options))))
+            backend, "_shared_app", cache(lambda **options: stack.enter_context(closing(site.create_app(**options))))
         )
-        monkeypatch.setattr(backend, "_shared_outbox", cache(site.create_outbox))
         site.tasks.calls.clear()
         site.configure()
         yield site

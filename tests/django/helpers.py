@@ -15,8 +15,8 @@ from django.test import override_settings
 from django.utils.functional import empty
 
 from shampoo_queue import Client
-from shampoo_queue.django.backend import _shared_outbox
-from shampoo_queue.outbox.outbox import Outbox
+from shampoo_queue.app import App
+from shampoo_queue.django.backend import _shared_app
 from tests.support.cli import restore_process_state
 from tests.support.databases import ROLE
 from tests.support.queue import Queue
@@ -108,22 +108,23 @@ class Site:
     tasks: Any
     connection: dict[str, str]
     overrides: list[Any] = field(default_factory=list)
-    outboxes: list[Outbox] = field(default_factory=list)
+    apps: list[App] = field(default_factory=list)
 
     def configure(self, queues: tuple[str, ...] = ("default", "mail"), **options: Any) -> None:
         """Replace the backends' options, other than the connection's, until the test ends."""
         self.overrides.append(override_settings(TASKS=backends(queues, **self.connection | options)))
         self.overrides[-1].enable()
 
-    def create_outbox(self, *args: Any, **kwargs: Any) -> Outbox:
-        """Create an outbox as the backend does, and remember it."""
-        self.outboxes.append(_shared_outbox.__wrapped__(*args, **kwargs))
-        return self.outboxes[-1]
+    def create_app(self, **options: Any) -> App:
+        """Create an app as the backend does, and remember it."""
+        self.apps.append(_shared_app.__wrapped__(**options))
+        return self.apps[-1]
 
     def stop_sweeping(self) -> None:
         """End the producers' background threads."""
-        for outbox in self.outboxes:
-            outbox.sweeper.stop()
+        for app in self.apps:
+            for outbox, _connection in list(app.connection.outboxes._outboxes.values()):
+                outbox.sweeper.stop()
 
     def work(self, *arguments: str, burst: bool = True) -> None:
         """Run the tasks that are due."""
