@@ -7,7 +7,7 @@ from functools import cache, partial
 from itertools import starmap
 from typing import Any
 
-from asgiref.sync import AsyncToSync, sync_to_async
+from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
@@ -118,11 +118,6 @@ def find_transaction(*, is_test: bool, skips_test_case: bool = False) -> DjangoA
         elif blocks:
             hooks[connection.alias] = partial(_on_commit, connection)
     return DjangoAdapter(hooks, is_test=is_test) if hooks else None
-
-
-def find_sync_caller() -> Callable[..., Any] | None:
-    """Return `sync_to_async` if `async_to_sync` runs this coroutine. Only then can it be inside a transaction."""
-    return sync_to_async if getattr(AsyncToSync.executors, "current", None) else None
 
 
 def find_store() -> DjangoStore | None:

@@ -1,7 +1,8 @@
 """Whether the application uses Django, and is in one of its transactions. This imports Django only if it does."""
 
 import sys
-from typing import Any
+from collections.abc import Callable
+from typing import Any, cast
 
 from shampoo_queue.contract.errors import InvalidArgument
 
@@ -17,9 +18,22 @@ def uses_django() -> bool:
     return settings is not None and settings.configured
 
 
+def uses_databases() -> bool:
+    """Return whether the application has configured Django, and has loaded its database layer."""
+    return "django.db" in sys.modules and uses_django()
+
+
+def find_sync_caller() -> Callable[..., Any] | None:
+    """Return `sync_to_async` if `async_to_sync` runs this coroutine. Only then can it be inside a transaction."""
+    asgiref = sys.modules.get("asgiref.sync")
+    if asgiref and uses_databases() and getattr(asgiref.AsyncToSync.executors, "current", None):
+        return cast("Callable[..., Any]", asgiref.sync_to_async)
+    return None
+
+
 def is_in_transaction() -> bool:
     """Return whether this thread has an open transaction, other than the one that `TestCase` opens around a test."""
-    if "django.db" not in sys.modules or not uses_django():
+    if not uses_databases():
         return False
     from django.db import connections
 
@@ -27,10 +41,9 @@ def is_in_transaction() -> bool:
 
 
 async def ais_in_transaction() -> bool:
-    """Like `is_in_transaction`. A coroutine can be in a transaction only if `async_to_sync` runs it."""
-    asgiref = sys.modules.get("asgiref.sync")
-    if asgiref and uses_django() and getattr(asgiref.AsyncToSync.executors, "current", None):
-        return bool(await asgiref.sync_to_async(is_in_transaction)())
+    """Like `is_in_transaction`, for a coroutine."""
+    if sync_to_async := find_sync_caller():
+        return bool(await sync_to_async(is_in_transaction)())
     return is_in_transaction()
 
 
