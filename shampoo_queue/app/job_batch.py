@@ -12,7 +12,7 @@ from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.operations.batches import close_filled, create_batch, open_for_job
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.filling import Fill
-from shampoo_queue.operations.jobs.running_step import current_call, current_step
+from shampoo_queue.operations.jobs.running_step import current_call, name_step
 from shampoo_queue.outbox.shipment import State
 from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker import Job
@@ -35,8 +35,8 @@ class JobBatch:
         self._run = job._run  # noqa: SLF001
         self._name = name
         self._project = project
-        self._step = current_step.get()
         self._call = current_call.get()
+        self._step = name_step(self._call)
         self._context = copy_context()  # the batch belongs to this step, wherever it is first used
         self._opener: int | None = None  # set while it has its name
         self._lock = threading.Lock()
@@ -64,7 +64,7 @@ class JobBatch:
         """Return the number that tells this opening from the run's others."""
         with self._lock:
             if self._opener is None:
-                self._context.run(self._run.begin_batch, self._name, project)
+                self._context.run(self._run.begin_batch, self._name, project, self._step)
                 self._opener = next(_openers)
                 self._fill = None
                 self.has_raised = False

@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from shampoo_queue.contract.errors import BatchClosed, CallError, Internal, InvalidArgument, ToolError, Unavailable
-from shampoo_queue.operations.jobs.running_step import CallPath, current_call, current_step
+from shampoo_queue.operations.jobs.running_step import CallPath, current_call, name_step
 
 # An outbox row from schema 10 has no opening and no need.
 _KEY = re.compile(r"[0-9a-f-]{36} [0-9]{1,18} [0-9a-f]{32}\.[0-9]{1,18}( [0-9]{1,18} (required|optional))?")
@@ -86,7 +86,8 @@ class Fill:
 
         A later run skips each finished step. So each step counts by itself, or the later occurrences would shift.
         """
-        digest, call = digest_job(job, current_step.get()), current_call.get()
+        call = current_call.get()
+        digest = digest_job(job, name_step(call))
         with self._lock:
             if freed := self._freed.get((digest, call)):
                 occurrence = heapq.heappop(freed)

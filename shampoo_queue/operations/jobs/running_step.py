@@ -6,4 +6,8 @@ from contextvars import ContextVar
 type CallPath = tuple[tuple[str, int], ...]
 
 current_call: ContextVar[CallPath] = ContextVar("current_call", default=())
-current_step: ContextVar[str] = ContextVar("current_step", default="")  # the name of the innermost one
+
+
+def name_step(call: CallPath) -> str:
+    """Return the name of the innermost step, or an empty string outside of steps."""
+    return call[-1][0] if call else ""

@@ -16,7 +16,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_delay
 from shampoo_queue.operations.jobs.filling import current_fill
-from shampoo_queue.operations.jobs.running_step import CallPath, current_call, current_step
+from shampoo_queue.operations.jobs.running_step import CallPath, current_call
 from shampoo_queue.operations.jobs.values import check_value_name, encode_plain
 from shampoo_queue.worker.decisions.exceptions import Fail, Lost, Suspended, mark_implicit, record_decision
 from shampoo_queue.worker.lease_handle import LeaseHandle
@@ -63,6 +63,10 @@ class Run:
         """The first error of a step that the run has tried to go past."""
         return self._scopes.blocker
 
+    @property
+    def _scope(self) -> Scope:
+        return self._scopes.find(current_call.get())
+
     def has_left_step(self, error: BaseException) -> bool:
         """Return whether an error has reached the handler out of a step."""
         with self._lock:
@@ -71,7 +75,7 @@ class Run:
     def _begin(self, name: Name = (), call: Call | None = None) -> Scope:
         """Return the current scope if something may begin in it. Otherwise leave the handler."""
         with self._lock:
-            scope = self._scopes.find(current_call.get())
+            scope = self._scope
             is_late = self._has_ended and scope is self._scopes.handler and not self._is_in_handler()
             if is_late or not self._scopes.may_begin(scope, name, call):
                 raise self._turn_away()
@@ -129,7 +133,7 @@ class Run:
         try:
             yield
         except Suspended:
-            self._scopes.find(current_call.get()).cut_short()
+            self._scope.cut_short()
             raise
 
     def end(self) -> None:
@@ -163,7 +167,6 @@ class Run:
             with (
                 self._watching(parent, key, call, f"the step {safe_name(name)}", _STEP_CURE),
                 current_call.set(scope.path),
-                current_step.set(name),
             ):
                 yield
             has_finished = True
@@ -200,19 +203,19 @@ class Run:
         elif inner_names := self.values.find("inner", name):
             with self._lock:
                 for each in json.loads(inner_names):
-                    self._scopes.reserve(self._scopes.find(current_call.get()), tuple(each))
+                    self._scopes.reserve(self._scope, tuple(each))
         return text
 
     def store_step(self, name: str, text: str) -> None:
         """Store the current step's JSON, with the names of the steps and messages inside it."""
         with self._lock:
-            names = sorted(each for each in self._scopes.find(current_call.get()).names if each[0] != "batch")
+            names = sorted(each for each in self._scope.names if each[0] != "batch")
         self.values.store("step", name, text, json.dumps(names) if names else "")
 
     def check_whole(self) -> None:
         """Leave the current step without storing it, if its function has caught the end of the run."""
         with self._lock:
-            if self._scopes.find(current_call.get()).is_cut_short:
+            if self._scope.is_cut_short:
                 raise self._turn_away()
 
     # Values
@@ -274,7 +277,7 @@ class Run:
     def _begin_wait(self, name: Name = (), call: Call | None = None) -> Scope:
         if self._has_ended:  # a running step may finish, but its wait must not replace the handler's error
             with self._lock:
-                self._scopes.find(current_call.get()).block()
+                self._scope.block()
         return self._begin(name, call)
 
     def _end_receive(self, name: str, text: str | None) -> Any:
@@ -311,14 +314,14 @@ class Run:
 
     # Batches
 
-    def begin_batch(self, name: str, project: str) -> None:
+    def begin_batch(self, name: str, project: str, step: str) -> None:
         """Use the name of a batch in the current step."""
-        self._reserve(self._begin(), ("batch", name, project, current_step.get()))
+        self._reserve(self._begin(), ("batch", name, project, step))
 
     def free_batch(self, name: str, project: str, step: str) -> None:
         """Let the run open a batch again, because its block has raised."""
         with self._lock:
-            self._scopes.free(self._scopes.find(current_call.get()), ("batch", name, project, step))
+            self._scopes.free(self._scope, ("batch", name, project, step))
 
     def has_steps_inside(self, path: CallPath) -> bool:
         """See `Scopes.has_steps_inside`."""
