@@ -144,8 +144,8 @@ def retry(
     """Queue a failed, cancelled or exhausted job again, with all its attempts. Rights are as for `cancel`.
 
     The dependents that failed only because of it come back too. With `from_start`, the job loses its saved
-    values, steps and messages. With `ignore_parents`, it runs although some of its parents have failed: those move from
-    its `after` to its `after_any`.
+    values, steps, messages and batches. With `ignore_parents`, it runs although some of its parents have failed: those
+    move from its `after` to its `after_any`.
 
     Raises:
         JobNotRetryable: The job is neither failed nor exhausted.
