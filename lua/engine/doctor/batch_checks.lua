@@ -28,7 +28,7 @@ local function check_listings(ctx, batch)
   if Batches.needs_upkeep(batch) then
     expect(ctx, ZSET, upkeep, batch.id, tonumber(call('ZSCORE', upkeep, batch.id)) or 0)
   end
-  if batch.cancel_cursor then
+  if BatchCancellation.is_clearing(batch) then
     expect(ctx, Findings.HASH, ctx.profile_key, 'batches_due', 0)
   elseif ctx.batches_due == math.huge then
     expect(ctx, Findings.HASH, ctx.profile_key, 'batches_due', ctx.now)

@@ -1,4 +1,5 @@
 -- Batches as queries show them.
+local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local Batches = require('engine.store.batches')
 local int = require('lib.codec').int
 
@@ -29,7 +30,7 @@ local function measure_work(ctx, batch, completed)
     local last_at = batch.worked < completed and batch.ended_at or batch.worked_at
     return math.max(batch.worked, completed), last_at - batch.created_at - batch.idle_ms
   end
-  if ctx.now - batch.worked_at > Batches.RATE_MS or batch.cancel_cursor then
+  if ctx.now - batch.worked_at > Batches.RATE_MS or BatchCancellation.is_clearing(batch) then
     return 0, Batches.RATE_MS
   end
   return batch.worked - batch.baseline_ended, math.max(MIN_MEASURED_MS, ctx.now - batch.baseline_at)
@@ -55,7 +56,7 @@ function BatchViews.row(ctx, batch)
     pending = pending,
     stopping = stopping,
     failed = failed,
-    clearing = batch.cancel_cursor and '1' or nil,
+    clearing = BatchCancellation.is_clearing(batch) and '1' or nil,
     reason = batch.mismatched and BatchViews.describe_mismatch(batch) or nil,
     skipped_pending = Batches.count_awaited(ctx, batch, 'pending'),
     skipped_failed = Batches.count_awaited(ctx, batch, 'failed'),
