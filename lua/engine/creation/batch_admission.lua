@@ -59,7 +59,7 @@ local function may_have_running_job(ctx, batch)
 end
 
 -- Returns the batch if it takes jobs, or nil and an error. It does while it is open, or while one of its jobs runs.
--- Its filler may add jobs only until it is full. `filler` is the ID of the job that calls, if known.
+-- Its filler may add jobs only until it has closed it. `filler` is the ID of the job that calls, if known.
 function BatchAdmission.find(ctx, batch_id, filler)
   local known = ctx.batches and ctx.batches[batch_id]
   if known and known.takes_jobs and not filler then
@@ -74,7 +74,7 @@ function BatchAdmission.find(ctx, batch_id, filler)
     return nil, problem
   end
   if filler and filler == batch.filler and not batch.cancelled then
-    if Filling.is_full(batch) then
+    if Filling.has_all_jobs(batch) then
       return nil, 'BATCH_CLOSED filled'
     end
     return batch

@@ -17,7 +17,7 @@ local BYTES_PER_CHARACTER = 4
 local MAX_OPENER_BYTES = 64
 local SECRET_BYTES = 32
 local SECRET_FIELD = 'secret'
-local FILLERS_PROJECT = '*' -- no project has this name
+local CLAIMS_PROJECT = '*' -- in place of a project: that of the claimed job. No project has this name
 local BatchOpening = {}
 
 local function check_rights(ctx, project, name)
@@ -120,7 +120,7 @@ local function open_for_job(ctx, first_id, project, name, job_id, fence, opener,
   if not ctx.conductor then
     return nil, 'DENIED role'
   end
-  local problem = project ~= FILLERS_PROJECT and check_rights(ctx, project, name)
+  local problem = project ~= CLAIMS_PROJECT and check_rights(ctx, project, name)
   if problem then
     return nil, problem
   end
@@ -128,7 +128,7 @@ local function open_for_job(ctx, first_id, project, name, job_id, fence, opener,
   if not job then
     return nil, refusal
   end
-  if project == FILLERS_PROJECT then
+  if project == CLAIMS_PROJECT then
     return { 'unchanged', job.project }
   end
 

@@ -45,7 +45,7 @@ function Filling.read_claimed(ctx, job_id, fence)
 end
 
 -- Whether a batch has been closed with all its jobs, and not only by a cancellation.
-function Filling.is_full(batch)
+function Filling.has_all_jobs(batch)
   return batch.closed_at and not batch.incomplete
 end
 
@@ -124,7 +124,7 @@ local function find_for_claim(ctx, options)
   if not batch then
     return nil, origin == 'given' and 'INVALID_ARGUMENT key' or nil
   end
-  return read_entry(ctx, batch, key, batch.opening, not Filling.is_full(batch))
+  return read_entry(ctx, batch, key, batch.opening, not Filling.has_all_jobs(batch))
 end
 
 -- Returns a new job's entry, or nil and an error. Returns neither for a job that no filler names. Writes nothing.
@@ -140,13 +140,13 @@ end
 -- that would join the batch. This covers the others of its block, such as a follow-up with a changed argument.
 function Filling.comes_too_late(ctx, entry)
   return entry.is_required
-    and Filling.is_full(entry.batch)
+    and Filling.has_all_jobs(entry.batch)
     and not call('ZSCORE', Batches.named_key(ctx, entry.batch), entry.key)
 end
 
 -- Records that an opening has named a job. The outbox may send the job of an earlier opening after that of a later one.
 function Filling.mark_named(ctx, entry)
-  if entry.opening == 0 or Filling.is_full(entry.batch) then
+  if entry.opening == 0 or Filling.has_all_jobs(entry.batch) then
     return
   end
   local key = Batches.named_key(ctx, entry.batch)
