@@ -1,4 +1,7 @@
-"""`LeaseHandle`: what a `Job` asks of whoever runs it. Its subclasses are in `handles/` and `pools/child.py`."""
+"""`LeaseHandle`: what a `Job` asks of whoever runs it.
+
+Its subclasses are in `handles/` and `pools/child.py`. It stays outside `handles/`, which imports `Job`.
+"""
 
 import asyncio
 from typing import Any
