@@ -2,13 +2,13 @@
 
 import asyncio
 import ipaddress
-import resource
 import socket
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from shampoo_queue.pump.pacing import NoTurn, Turns
+from shampoo_queue.util.open_files import share_of_open_files
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Resolver = Callable[[str, int], Awaitable[list[Address]]]
@@ -27,10 +27,7 @@ def _find_lookup_limit() -> int:
 
     Each holds a socket, so they get at most a quarter of the file descriptors: 256 of the usual 1,024.
     """
-    open_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if open_files == resource.RLIM_INFINITY:
-        return MAX_PENDING_LOOKUPS
-    return min(MAX_PENDING_LOOKUPS, open_files // 4)
+    return share_of_open_files(MAX_PENDING_LOOKUPS, 4)
 
 
 class SystemResolver:

@@ -106,9 +106,9 @@ def serve(limit_concurrency: int, grace_seconds: float, log_level: str | None, l
             "--open-metrics cannot be combined with --behind-proxy or --root-path: every client could look local"
         )
     require_extra("serve", "cachetools", "jinja2", "prometheus_client", "starlette", "uvicorn")
-    from shampoo_queue.server.connections import share_of_open_files
     from shampoo_queue.server.run import Server, bind, format_url
     from shampoo_queue.server.service import ServerConfig, ToolService
+    from shampoo_queue.util.open_files import share_of_open_files
 
     raise_open_file_limit()
     jwt_options = {name.removeprefix("jwt_"): options.pop(name) for name in list(options) if name.startswith("jwt_")}
