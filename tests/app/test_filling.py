@@ -9,7 +9,7 @@ import pytest
 from shampoo_queue import App, Batch, current_job
 from shampoo_queue.contract.errors import LeaseExpired, QuotaExceeded
 from shampoo_queue.operations.batches import open_for_job
-from shampoo_queue.operations.jobs.filling import Fill
+from shampoo_queue.operations.jobs.filling import Fill, Opening
 from shampoo_queue.worker.inline import InlineWorker
 from tests.app.filling import Pipeline, fail_first_run, list_statuses
 from tests.support.cli import Cli
@@ -198,7 +198,8 @@ def test_another_tenant_cannot_take_or_probe_the_key_of_a_job(queue: Queue) -> N
     owner.enqueue(kind="split", project="owner")
     claim = owner.job_claim()
     batch, _ = owner.execute(open_for_job(owner.caller, "b", "owner", claim.job_id, claim.fence or 0, "", 0))
-    job = {"kind": "k", "fill": str(Fill(batch.batch_id, claim.fence or 0).take_key({"kind": "k"}))}
+    fill = Fill(batch.batch_id, claim.fence or 0, Opening("", 0, is_closed=False))
+    job = {"kind": "k", "fill": str(fill.take_key({"kind": "k"}))}
     clients = (other, owner, other, owner)
     job_ids = [client.create_many([job | {"project": client.principal}])[0].job_id for client in clients]
     assert (len(set(job_ids)), job_ids[1]) == (3, job_ids[3])

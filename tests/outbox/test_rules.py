@@ -15,7 +15,7 @@ import sqlalchemy as sa
 
 from shampoo_queue import current_job
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, Unavailable
-from shampoo_queue.operations.jobs.filling import Fill
+from shampoo_queue.operations.jobs.filling import Fill, Opening
 from shampoo_queue.operations.outbox import SeededJob, create_seeded
 from shampoo_queue.outbox import pending
 from shampoo_queue.outbox.sender import Sender
@@ -500,7 +500,7 @@ def test_knowing_a_batch_does_not_give_the_seeds_of_its_jobs(shop: Shop, databas
     def load() -> None:
         with shop.app.batch("b") as batch:
             job = shop.ship.build_job((1,), {})
-            guess = " " + Fill(batch.batch_id, 0).take_key(job).stem
+            guess = " " + Fill(batch.batch_id, 0, Opening("", 0, is_closed=False)).take_key(job).stem
             stranger.execute(create_seeded(stranger.caller, [SeededJob({"kind": "k", "project": "other"}, guess, "")]))
             with database.begin() as transaction:
                 transaction.follow(shop.ship).options(batch=batch).enqueue(1)

@@ -24,9 +24,9 @@ current_fill: ContextVar[Fill | None] = ContextVar("current_fill", default=None)
 class Opening(NamedTuple):
     """What the queue tells a job that opens its batch."""
 
-    secret: str = ""  # the same in each run, and unknown to other projects; the IDs of jobs in an outbox derive from it
-    number: int = 0  # counts the batch's openings, or is 0 for a batch that is not checked
-    is_closed: bool = False  # whether an earlier opening has closed it
+    secret: str  # the same in each run, and unknown to other projects; the IDs of jobs in an outbox derive from it
+    number: int  # counts the batch's openings, or is 0 for a batch that is not checked
+    is_closed: bool  # whether an earlier opening has closed it
 
 
 class FillKey(NamedTuple):
@@ -65,12 +65,12 @@ class Fill:
         self,
         batch_id: str,
         fence: int,
-        opening: Opening | None = None,
+        opening: Opening,
         may_skip: Callable[[], bool] = lambda: False,
         refuse: Callable[[str], BaseException] = BatchClosed,
     ) -> None:
         self.batch_id = batch_id
-        self.opening = opening or Opening()
+        self.opening = opening
         self.has_ended = False
         self.has_closed = False
         self._fence = fence
