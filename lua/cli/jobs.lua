@@ -46,7 +46,7 @@ local function show_saved(ctx, job_id, bytes, only)
   local count, entries = run(ctx, require('queries.job_values'), 'operator', job_id, Limits.values, bytes, only)
   for _, entry in ipairs(entries) do
     local sort, name, text, size = unpack(entry)
-    local label = sort == 'step' and text:find('^{"shampoo:error":') and 'failed step' or sort
+    local label = sort == 'step' and text:find('^{"shampoo:error": ') and 'failed step' or sort
     local is_cut = #text < size
     table.insert(ctx.lines, Text.whole_line(label .. ' ' .. name .. ': ' .. (is_cut and Text.mark_cut(text) or text)))
     if is_cut then

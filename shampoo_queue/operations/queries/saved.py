@@ -13,7 +13,7 @@ from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util.masking import mask_for_storage
 
-_ERROR_START = '{"shampoo:error":'  # how `try_step` stores an error
+_ERROR_START = '{"shampoo:error": '  # how `try_step` stores an error; a result is stored without the space
 
 
 @dataclass(frozen=True, slots=True)

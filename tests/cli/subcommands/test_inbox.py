@@ -47,6 +47,13 @@ def test_job_show_prints_each_entry_whole_and_masked(cli: Cli, boss: Client) -> 
     assert "x" * 5_000 + '", "amount": 4711}' in plain(on_terminal(cli, "job", "show", job_id))
 
 
+def test_result_that_looks_like_a_stored_error_is_no_failed_step(cli: Cli, boss: Client) -> None:
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    step = {"name": "model", "value": {"shampoo:error": ["OSError", "down"]}, "step": True}
+    boss.call("job_save", {"job_id": job_id, "fence": boss.job_claim().fence, **step})
+    assert [entry["type"] for entry in cli.done("job", "show", job_id)["saved"]] == ["step"]
+
+
 def test_send_needs_a_value_and_points_out_another_name(cli: Cli, boss: Client) -> None:
     job_id = ask(boss)
     for value in ([], [""]):
