@@ -102,6 +102,7 @@ class Batch:
         self._outer_fill = current_fill.get()
         if self._job_batch:
             current_fill.set(self._fill)
+            self._job_batch.begin_block()
         return self
 
     def __exit__(

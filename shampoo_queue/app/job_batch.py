@@ -76,6 +76,10 @@ class JobBatch:
                 self._opener = None
                 self._context.run(self._run.free_batch, self._name, self._project or "", self._step)
 
+    def begin_block(self) -> None:
+        """Record which step has the block. A run that closes the batch can skip only the steps inside it."""
+        self._call = current_call.get()
+
     def _may_skip(self) -> bool:
         """Return whether the current code may be inside a step in the block, which a later run skips."""
         call = current_call.get()

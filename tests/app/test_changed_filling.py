@@ -22,7 +22,7 @@ def check_refused(handle: Any, *phrases: str, attempts: int = 2) -> None:
     assert [phrase for phrase in phrases if phrase not in job.reason] == []
 
 
-@pytest.mark.parametrize("form", ["block", "async", "close", "thread in a step"])
+@pytest.mark.parametrize("form", ["block", "async", "close", "thread in a step", "block in a step"])
 @pytest.mark.parametrize("second", [[1, 3], [1], [2, 2], []])
 def test_run_that_leaves_out_an_earlier_job_fails_and_cancels_the_batch(
     connected: App, form: str, second: list[int]
@@ -38,6 +38,11 @@ def test_run_that_leaves_out_an_earlier_job_fails_and_cancels_the_batch(
             threads.submit(add, batch, current_job().attempts).result()
             fail_first_run()
 
+    def fill_given(batch: Any) -> None:
+        with batch:
+            add(batch, current_job().attempts)
+            fail_first_run()
+
     @connected.job(backoff=[0])
     def split() -> None:
         if form == "close":
@@ -46,6 +51,8 @@ def test_run_that_leaves_out_an_earlier_job_fails_and_cancels_the_batch(
             batch.close()
         elif form == "block":
             fill()
+        elif form == "block in a step":
+            current_job().step("fill", fill_given, connected.batch("document"))
         else:
             current_job().step("fill", fill)
 
@@ -130,6 +137,26 @@ def test_jobs_from_the_threads_of_a_finished_step_need_not_be_named_again(app: A
     split.enqueue().result()
     inline.drain()
     assert (sorted(jobs.pages), list_statuses(app)) == ([1, 2], ["completed"])
+
+
+def test_block_in_a_finished_step_need_not_be_repeated(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+
+    def fill(batch: Any) -> None:
+        with batch:
+            jobs.page.options(batch=batch).enqueue(1)
+
+    @app.job
+    def split() -> None:
+        batch = app.batch("document")
+        current_job().step("fill", fill, batch)
+        jobs.combine.options(after=[batch]).enqueue(batch.batch_id)
+        fail_first_run()
+        current_job().wait(batch)
+
+    handle = split.enqueue()
+    inline.drain()
+    assert (handle.info().status, jobs.combined) == ("completed", [[1]])
 
 
 def test_job_from_the_handling_of_an_error_need_not_be_named_again(app: App, inline: InlineWorker) -> None:
