@@ -1,14 +1,14 @@
-"""A command with credentials saves and waits, with `shampoo job save`, `load` and `receive`."""
+"""A command with credentials saves and waits, with `shampoo job save`, `load`, `receive` and `wait`."""
 
 import os
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import pytest
 
-from shampoo_queue import Client
+from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract import JobClaimResult
 from tests.project.docs.pages import find_block
 from tests.support.cli import PROGRAM, Cli, CliResult
@@ -103,6 +103,72 @@ def test_run_that_gets_its_message_after_all_is_not_repeated(harness: Harness) -
     assert Cli(harness.queue).run(*WORK, command).status == 0
     assert harness.conductor.result(job_id, timeout=0) == "true"
     assert harness.events(job_id).count("claimed") == 1
+
+
+def open_batch(harness: Harness, claim: JobClaimResult) -> str:
+    """Give a claimed job a closed batch with one job of the kind `part`."""
+    origin = {"from_job": claim.job_id, "fence": claim.fence}
+    batch_id: str = harness.conductor.call("batch_create", {"name": "parts", **origin})["batch_id"]
+    harness.conductor.call("job_enqueue", {"kind": "part", "batch_id": batch_id, **origin})
+    harness.conductor.batch_close(batch_id)
+    return batch_id
+
+
+def end_part(harness: Harness, outcome: Literal["completed", "failed"] = "completed") -> None:
+    harness.client.job_complete(job_id=harness.client.job_claim(kind="part").job_id, outcome=outcome)
+
+
+def complete_command(harness: Harness, claim: JobClaimResult) -> str:
+    """Report a command's success as its worker does, and return the job's status."""
+    harness.client.finish_many([JobOutcome(claim, "completed", unless_waiting=True)])
+    return harness.job(claim.job_id).status
+
+
+@pytest.mark.integration
+def test_command_leaves_its_only_slot_to_the_batch_that_it_waits_for(harness: Harness) -> None:
+    job_id = enqueue(harness.conductor, payload="whole", max_attempts=1)
+    first = harness.client.job_claim(kind="k")
+    batch_id = open_batch(harness, first)
+    harness.client.defer(first)
+    wait = shlex.join([*PROGRAM, "--url", harness.queue.engine.url, "job", "wait", batch_id, "--as", "w"])
+    command = f'payload=$(cat); if [ "$payload" = whole ]; then {wait}; fi; echo "$payload" >> order'
+    assert Cli(harness.queue).run(*WORK, command, "--kind", "part", env=harness.env).status == 0
+    assert (harness.job(job_id).status, Path("order").read_text().split()) == ("completed", ["whole"])
+
+
+def test_run_that_has_waited_for_its_batch_is_deferred_until_that_ends(harness: Harness) -> None:
+    claim = claim_job(harness)
+    batch_id = open_batch(harness, claim)
+    waiting = run_in(harness, claim, "wait", batch_id)
+    assert (waiting.status, waiting.out) == (75, b""), waiting.err
+    assert complete_command(harness, claim) == "delayed"
+    assert harness.job(claim.job_id).waiting_for_batch == batch_id
+
+    end_part(harness)
+    second = harness.client.job_claim(kind="k")
+    assert (second.attempts, run_in(harness, second, "wait", batch_id).status) == (1, 0)
+    assert complete_command(harness, second) == "completed"
+
+
+@pytest.mark.parametrize(("asks_again", "status"), [(False, "queued"), (True, "completed")])
+def test_batch_that_ends_during_the_run(harness: Harness, asks_again: bool, status: str) -> None:
+    claim = claim_job(harness)
+    batch_id = open_batch(harness, claim)
+    assert run_in(harness, claim, "wait", batch_id).status == 75
+    end_part(harness)
+    if asks_again:
+        assert run_in(harness, claim, "wait", batch_id).status == 0
+    assert complete_command(harness, claim) == status
+
+
+def test_wait_fails_the_job_for_a_failed_or_foreign_batch(harness: Harness) -> None:
+    claim = claim_job(harness)
+    batch_id = open_batch(harness, claim)
+    end_part(harness, "failed")
+    failed = run_in(harness, claim, "wait", batch_id)
+    assert (failed.status, "retry its jobs" in failed.err) == (65, True), failed.err
+    foreign = run_in(harness, claim_job(harness), "wait", batch_id)
+    assert (foreign.status, "has not opened that batch" in foreign.err) == (65, True), foreign.err
 
 
 @pytest.fixture

@@ -94,12 +94,16 @@ function Waits.for_batch(ctx, job, batch)
   if batch.status == 'failed' then
     record_failure(ctx, job, batch)
   end
+  local wait = job.fence .. ' ' .. batch.id
   if Batches.has_ended(batch) then
+    if job.waiting_for_batch == wait then
+      call('HDEL', job.key, 'waiting_for_batch')
+    end
     return batch.status
   end
   Batches.set(batch, { waiter_fence = job.fence, waiter_failed = false })
   call('ZADD', Dependencies.key(ctx, batch.id), Events.newest(ctx), job.id)
-  call('HSET', job.key, 'waiting_for_batch', job.fence .. ' ' .. batch.id)
+  call('HSET', job.key, 'waiting_for_batch', wait)
   return 'waiting'
 end
 
@@ -111,7 +115,7 @@ local function defer(ctx, job, options, is_over)
 end
 
 -- Defers a claimed job until it has a message, or returns an error.
-function Waits.defer_for_message(ctx, job, name, options)
+local function defer_for_message(ctx, job, name, options)
   local left_ms, problem = 0, nil
   if not Waits.take_message(ctx, job, name) then
     left_ms, problem = Waits.for_message(ctx, job, name)
@@ -122,12 +126,26 @@ function Waits.defer_for_message(ctx, job, name, options)
   return problem
 end
 
+-- Returns whether a job's latest claim has asked for a message or a batch in vain.
+function Waits.is_recorded(job)
+  return Inbox.name(job) or (job.waiting_for_batch or ''):match('^%d+') == job.fence
+end
+
+-- Defers a claimed job for that wait, or returns an error.
+function Waits.defer_recorded(ctx, job)
+  local name = Inbox.name(job)
+  if name then
+    return defer_for_message(ctx, job, name, {})
+  end
+  defer(ctx, job, {})
+end
+
 -- Defers a claimed job until the batch or message `options.waiting_for` has ended or arrived, or returns an error. The
 -- ID of a batch that the caller can see is never taken for a message's name, or a mistake would wait for ever.
 function Waits.defer(ctx, job, options)
   local batch = Batches.get_visible(ctx, options.waiting_for)
   if not batch then
-    return Waits.defer_for_message(ctx, job, options.waiting_for, options)
+    return defer_for_message(ctx, job, options.waiting_for, options)
   end
   local status, problem = Waits.for_batch(ctx, job, batch)
   if not problem then

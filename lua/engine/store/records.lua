@@ -107,6 +107,7 @@ local OPTIONAL_FIELDS = {
   'state_event',
   'messaged',
   'waiting_for',
+  'waiting_for_batch',
   'waiting_since',
   'start',
   unpack(require('job_options').STORED),

@@ -108,7 +108,7 @@ class Outcomes:
             self._emit(Log(logging.WARNING, f"job {lease.claim.job_id} has completed, but {result.reason}"))
         if outcome.outcome == "failed" or result.action == "retry" or result.cause:
             lease.failure = result
-        if lease.policy.runs_command:  # only the reply tells if the command has called `shampoo job receive` in vain
+        if lease.policy.runs_command:  # only the reply tells if the command has begun to wait
             outcome = outcome._replace(unless_waiting=True)
         else:
             self._report_failure(lease, outcome)
@@ -224,7 +224,7 @@ class Outcomes:
         """Act on the server's reply to each outcome.
 
         A `JobCompleteResult` means that we asked to release the job, but the server has failed it instead.
-        A `JobReleaseResult` means that it has deferred a command's job, whose run waits for a message.
+        A `JobReleaseResult` means that it has deferred a command's job, whose run has begun to wait.
         """
         done = []
         self.is_cut_off = False
@@ -249,7 +249,7 @@ class Outcomes:
             self._emit(Log(logging.ERROR, f"job {reply.job_id} has failed, because no retry could start in time"))
             return sent._replace(outcome="failed")
         if isinstance(reply, JobReleaseResult):
-            self._emit(Log(logging.INFO, f"job {reply.job_id} waits for a message"))
+            self._emit(Log(logging.INFO, f"job {reply.job_id} waits for a message or a batch"))
             return JobOutcome(lease.claim, "deferred")
         may_be_awaited = now < lease.expires_at or lease.claim.meta.group is not None
         if isinstance(reply, MAYBE_CANCELLED) and sent.outcome != "stopped" and may_be_awaited:

@@ -50,6 +50,7 @@ _ANY_MESSAGE = "\0"  # what --waiting stands for without a name; no argument can
         resuming.job_save,
         resuming.job_load,
         resuming.job_receive,
+        resuming.job_wait,
     ],
 )
 def job() -> None:

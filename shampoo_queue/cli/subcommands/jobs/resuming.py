@@ -1,4 +1,4 @@
-"""`shampoo job save`, `load` and `receive`, with which a command under `--exec` continues its job in a later run."""
+"""`shampoo job save`, `load`, `receive` and `wait`, with which a command under `--exec` continues in a later run."""
 
 import json
 import os
@@ -8,11 +8,11 @@ from typing import Any
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.invocation import Command, ExitStatus, SharedOption
+from shampoo_queue.cli.invocation import Command, ExitStatus, SharedOption, current
 from shampoo_queue.cli.shared_options import connect_client, read_stdin
 from shampoo_queue.contract import JobClaimResult, Meta
-from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.operations.jobs import values
+from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.operations.jobs import values, waits
 from shampoo_queue.storage.protocol import Operation
 
 
@@ -69,4 +69,22 @@ def job_receive(name: str) -> int:
         streams.log(f"waiting for the message {name!r}")
         return ExitStatus.WAITING
     streams.write_json(json.loads(text))
+    return ExitStatus.OK
+
+
+@_command("wait")
+@click.argument("batch_id")
+def job_wait(batch_id: str) -> int:
+    """Exit with 75 until a batch of the running job ends, and with 65 if it has failed."""
+    try:
+        status = _run(lambda caller, claim: waits.wait_for_batch(caller, claim.job_id, claim.fence, batch_id))
+    except InvalidArgument:
+        current().fails_job = True
+        raise
+    if status == "waiting":
+        streams.log(f"waiting for the batch {batch_id}")
+        return ExitStatus.WAITING
+    if status == "failed":
+        streams.log(f"batch {batch_id} has failed: retry its jobs, and then this one")
+        return ExitStatus.REFUSED
     return ExitStatus.OK
