@@ -14,6 +14,8 @@ from pydantic import BaseModel
 from shampoo_queue.serialization.comparison import build_exact_test, check_same
 from shampoo_queue.serialization.formats import Format, describe_error
 
+HANDLES_CURE = "return a job's handle or a batch alone, or in a list of nothing else"
+
 
 class Unconvertible(ValueError):
     """An annotation has no JSON format, or a value does not fit it. The message quotes no value."""
@@ -23,7 +25,7 @@ class ReturnFormat:
     """Encodes and decodes the values of one annotation. Both raise `Unconvertible`."""
 
     def __init__(self, hint: Any) -> None:
-        self._hint = hint
+        self.hint = hint
         self._format = Format(hint)
         self._is_exact = build_exact_test(hint)
 
@@ -32,7 +34,7 @@ class ReturnFormat:
         try:
             if self._is_exact(value):
                 return self._format.dump(value)
-            return self._format.encode(value, partial(check_same, value, path="return value", hint=self._hint))
+            return self._format.encode(value, partial(check_same, value, path="return value", hint=self.hint))
         except Exception as error:  # encoding runs the application's own validators and serializers
             raise Unconvertible(describe_error(error, "return value")) from None
 
@@ -48,7 +50,11 @@ def _build(hint: Any, handles: tuple[type, ...]) -> ReturnFormat:
     for variable in [hint] if isinstance(hint, TypeVar) else getattr(hint, "__parameters__", ()):
         if _is_model(getattr(variable, "__bound__", None)):
             raise Unconvertible(f"{variable} does not say which model to build: call it from a function that names one")
-    return ReturnFormat(Any if _names_handles(hint, handles) else hint)
+    if _names_handles(hint, handles):
+        return ReturnFormat(Any)
+    if any(_names_handles(each, handles) for each in get_args(hint)):
+        raise Unconvertible(HANDLES_CURE)
+    return ReturnFormat(hint)
 
 
 _build_cached = lru_cache(maxsize=256)(_build)

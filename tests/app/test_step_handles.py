@@ -1,5 +1,6 @@
 """Steps that return the handles of jobs and batches, and jobs that wait for their batches."""
 
+import asyncio
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
@@ -154,3 +155,31 @@ def test_drain_leaves_a_job_waiting_for_a_batch_that_nobody_runs(shop: Shop) -> 
     with shop.app.testing() as worker:
         work.enqueue()
         assert [job.status for job in worker.drain()] == ["delayed"]
+
+
+def split_and_count() -> tuple[Batch, int]:
+    raise AssertionError("it must be refused before the call")
+
+
+@pytest.mark.parametrize(
+    "handler,cure",
+    [
+        (lambda shop: current_job().step("s", lambda: (shop.split(), 2)), "alone, or in a list"),
+        (lambda shop: current_job().step("s", lambda: {"a": shop.price.enqueue(1)}), "alone, or in a list"),
+        (lambda shop: current_job().step("s", lambda: [shop.price.enqueue(1), None]), "alone, or in a list"),
+        (lambda _: current_job().step("s", split_and_count), "alone, or in a list"),
+        (lambda _: current_job().step("s", lambda: Decimal(1)), "only the return annotation of <lambda>"),
+        (lambda shop: current_job().step(shop.price.enqueue, shop), "a step takes a name, a function"),
+        (lambda shop: current_job().wait(shop.price.enqueue(1)), "one batch or its ID, not a JobHandle"),
+        (lambda shop: asyncio.run(current_job().await_batch(shop.priced)), "one batch or its ID, not a list"),
+    ],
+)
+def test_mistake_names_its_cure(shop: Shop, handler: Callable[[Shop], object], cure: str) -> None:
+    @shop.app.job(max_attempts=1)
+    def work() -> None:
+        handler(shop)
+
+    with shop.app.testing() as worker:
+        handle = work.enqueue()
+        worker.drain()
+        assert cure in (handle.info().reason or "")

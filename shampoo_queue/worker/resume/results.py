@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from shampoo_queue.contract import limit
-from shampoo_queue.serialization.returns import find_format
+from shampoo_queue.serialization.returns import HANDLES_CURE, Unconvertible, find_format
 from shampoo_queue.util.masking import mask_start
 from shampoo_queue.worker.resume.errors import StepFailed
 
@@ -30,6 +30,7 @@ class StepFormat:
 
     def __init__(self, name: str, function: Callable[..., Any]) -> None:
         self._name = name
+        self._function = function
         self._format = find_format(function, tuple(handle_formats))
 
     def encode(self, value: Any) -> str:
@@ -39,7 +40,16 @@ class StepFormat:
             return f"{_HANDLES}{json.dumps(_encode_handle(value))}}}"
         if type(value) is list and value and all(isinstance(item, classes) for item in value):
             return f"{_HANDLES}{json.dumps([_encode_handle(item) for item in value])}}}"
-        return self._format.encode(value)
+        try:
+            return self._format.encode(value)
+        except Unconvertible as error:
+            items = value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else ()
+            if any(isinstance(item, classes) for item in items):
+                raise Unconvertible(HANDLES_CURE) from None
+            if self._format.hint is Any:
+                subject = getattr(self._function, "__name__", "its function")
+                raise Unconvertible(f"{error}. The step reads only the return annotation of {subject}") from None
+            raise
 
     def decode(self, text: str) -> Any:
         """Return the result in some JSON, or raise `StepFailed` for a stored error."""

@@ -22,7 +22,7 @@ class Step:
 
     def __init__(self, run: Run, name: str, call: Call, *, stores_error: bool = False) -> None:
         if not callable(call.function):
-            raise InvalidArgument("a step takes a function and then its arguments, not the result of calling it")
+            raise InvalidArgument("a step takes a name, a function and its arguments, not the result of calling it")
         self._run = run
         self._name = check_value_name(name)
         self._subject = f"the step {safe_name(name)}"
