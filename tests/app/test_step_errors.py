@@ -396,3 +396,38 @@ def test_type_variable_without_a_bound_is_plain_json(app: App) -> None:
         return items[0]
 
     assert run(app, lambda: current_job().step("first", first, [7])).result == "7"
+
+
+@pytest.mark.parametrize("is_loaded", [False, True])
+@pytest.mark.parametrize("fails_first", [False, True])
+def test_stored_error_cancels_no_step_that_had_finished_before_it(app: App, is_loaded: bool, fails_first: bool) -> None:
+    @app.job(max_attempts=1)
+    async def work() -> list[int]:
+        job, results, finished = current_job(), [], asyncio.Barrier(21)
+
+        async def fail() -> None:
+            await finished.wait()
+            raise ConnectionError
+
+        async def branch(number: int) -> None:
+            results.extend([await job.astep(f"{number}/{turn}", int, turn) for turn in range(3)])
+            await finished.wait()
+
+        if is_loaded:
+            await job.aload("nothing")
+        try:
+            async with asyncio.TaskGroup() as group:
+                branches = [branch(number) for number in range(20)]
+                branches.insert(0 if fails_first else 20, job.atry_step("model", fail))
+                for each in branches:
+                    group.create_task(each)
+        except* StepFailed:
+            await job.astep("fallback", int)
+        await job.areceive("approval")
+        return results
+
+    with app.testing() as worker:
+        handle = work.enqueue()
+        worker.drain()
+        handle.send("approval", True)
+        assert handle.result() == [0, 1, 2] * 20

@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 from functools import cache
@@ -22,14 +22,14 @@ def find_running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-async def call_apart[T](function: Callable[..., T], *arguments: Any) -> T:
+def call_apart[T](function: Callable[..., T], *arguments: Any) -> asyncio.Future[T]:
     """Like `asyncio.to_thread`."""
-    return await asyncio.wrap_future(_submit(function, arguments))
+    return asyncio.wrap_future(_find_threads(os.getpid()).submit(copy_context().run, function, *arguments))
 
 
 async def finish_apart(function: Callable[..., None], *arguments: Any) -> None:
     """Like `call_apart`, but a cancellation waits for the call, so that a write cannot overtake a later one."""
-    call = asyncio.wrap_future(_submit(function, arguments))
+    call = call_apart(function, *arguments)
     try:
         await asyncio.wait([call])  # unlike a plain await, this does not cancel the call
     except asyncio.CancelledError:
@@ -37,10 +37,6 @@ async def finish_apart(function: Callable[..., None], *arguments: Any) -> None:
             await call
         raise
     call.result()
-
-
-def _submit[T](function: Callable[..., T], arguments: tuple[Any, ...]) -> Future[T]:
-    return _find_threads(os.getpid()).submit(copy_context().run, function, *arguments)
 
 
 @cache

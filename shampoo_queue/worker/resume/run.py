@@ -251,7 +251,7 @@ class Run:
         """Like `load`."""
         if not self.values.is_loaded:
             async with self.async_calls.track():
-                await call_apart(self.values.load)
+                await self.values.aload()
         return self.load(name, default)
 
     # Waits

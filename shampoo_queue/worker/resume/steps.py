@@ -11,7 +11,7 @@ from shampoo_queue.contract.errors import InvalidArgument, LimitReached, QuotaEx
 from shampoo_queue.operations.jobs.values import check_value_name
 from shampoo_queue.serialization.returns import Unconvertible
 from shampoo_queue.worker.decisions.exceptions import Decision, Lost, flatten_group
-from shampoo_queue.worker.resume.call_threads import call_apart, finish_apart
+from shampoo_queue.worker.resume.call_threads import finish_apart
 from shampoo_queue.worker.resume.results import StepFormat, encode_error
 from shampoo_queue.worker.resume.run import Run
 from shampoo_queue.worker.resume.scopes import Call
@@ -62,11 +62,10 @@ class Step:
         async with run.async_calls.track():
             await run.arefuse_transaction(self._subject)
             with run.inside_step(name, self._call):
-                if not run.values.is_loaded:
-                    await call_apart(run.values.load)
-                await asyncio.sleep(0)  # let the steps that were started with this one begin before it can raise
+                await run.values.aload()
                 text = run.find_step(name)
-                if text is None:
+                if text is None:  # a stored step never yields, or a stored error beside it could cancel it
+                    await asyncio.sleep(0)  # let the steps that were started with this one begin before it can raise
                     try:
                         value = self._call_function()
                         if inspect.isawaitable(value):

@@ -1,9 +1,11 @@
 """One run's copy of its job's values and steps."""
 
+import asyncio
 import threading
 
 from shampoo_queue.contract.errors import QuotaExceeded
 from shampoo_queue.worker.lease_handle import LeaseHandle
+from shampoo_queue.worker.resume.call_threads import call_apart
 
 
 class RunValues:
@@ -20,6 +22,7 @@ class RunValues:
         self._earlier: dict[str, str] = {}
         self._stored: dict[str, str] = {}  # by this run
         self._load_lock = threading.Lock()
+        self._loading: dict[asyncio.AbstractEventLoop, asyncio.Future[None]] = {}
         self.is_loaded = False
 
     def load(self) -> None:
@@ -28,6 +31,15 @@ class RunValues:
             if not self.is_loaded:
                 self._earlier = self._handle.load_values()
                 self.is_loaded = True
+
+    async def aload(self) -> None:
+        """Like `load`. The tasks that wait go on in one pass of their loop, so none can cancel another before that."""
+        loop = asyncio.get_running_loop()
+        if not (self.is_loaded or loop in self._loading):
+            self._loading[loop] = call_apart(self.load)
+            self._loading[loop].add_done_callback(lambda _: self._loading.pop(loop))
+        if loading := self._loading.get(loop):
+            await asyncio.shield(loading)
 
     def find(self, sort: str, name: str) -> str | None:
         """Return the JSON of a ``value``, of a ``step``, or of the ``inner`` names of a step."""
