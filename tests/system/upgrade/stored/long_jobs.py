@@ -15,6 +15,7 @@ import pytest
 from sqlalchemy import create_engine, event
 from sqlalchemy.orm import Session
 
+import shampoo_queue
 from shampoo_queue import App, current_job, errors
 from shampoo_queue.sqlalchemy import metadata
 
@@ -59,6 +60,29 @@ def split() -> str:
         return combine.options(after=[batch]).enqueue(batch.batch_id).job_id
 
 
+def refuse() -> None:
+    calls.append("refuse")
+    raise ConnectionError("overloaded")
+
+
+def fan_out() -> Any:
+    current_job().step("inner", str)
+    with app.batch("external") as batch:
+        app.client.enqueue(kind="external", batch_id=batch.batch_id)
+    return batch
+
+
+@app.job(kind="agent", max_attempts=1)
+def agent() -> list[Any]:
+    job = current_job()
+    with pytest.raises(shampoo_queue.StepFailed) as failure:
+        job.try_step("model", refuse)
+    handle = job.step("page", page.enqueue, "from a step")
+    batch = job.step("fan out", fan_out)
+    job.wait(batch)
+    return [failure.value.message, handle.result(timeout=0), *batch.results()]
+
+
 @app.job(kind="report")
 def report() -> datetime | None:
     return current_job().tick
@@ -87,6 +111,12 @@ def write_jobs() -> None:
     early = refund.enqueue()
     early.send("approval", "early")
     save(early=early.job_id)
+
+
+def write_agent() -> None:
+    """Leave a job waiting for its batch, with a stored error, handle and batch."""
+    save(agent=agent.enqueue().job_id)
+    app.run(burst=True)
 
 
 def write_cancellation() -> None:
@@ -132,6 +162,15 @@ def check_filling() -> None:
     app.run(burst=True)
     assert combine.handle(filler.result(timeout=0)).result(timeout=0) == ["ÜBER", "END"]
     assert "über" not in calls
+
+
+def check_agent() -> None:
+    handle = agent.handle(load()["agent"])
+    assert handle.info().waiting_for_batch
+    app.client.complete(app.client.job_claim(kind="external"), result=7)
+    app.run(burst=True)
+    assert handle.result(timeout=0) == ["overloaded", "FROM A STEP", 7]
+    assert not {"refuse", "from a step"} & set(calls)
 
 
 def check_cancellation() -> None:
