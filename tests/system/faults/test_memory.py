@@ -1,5 +1,6 @@
 """A server at its memory limit rejects new work. The backlog still drains, and retention frees the memory."""
 
+import asyncio
 from contextlib import closing
 from typing import Any
 
@@ -95,6 +96,22 @@ def test_job_without_values_waits_for_memory_and_one_with_values_finishes(server
         app.queue.ops.run_now(new.job_id)
         app.run(burst=True)
         assert (drafts, new.info().waiting_for) == (["old", "new"], "approval")
+
+
+@both_servers
+def test_async_job_without_values_waits_for_memory(server: Server) -> None:
+    app, drafts = App(server.url), list[str]()
+
+    @app.job(max_attempts=1)
+    async def article() -> None:
+        steps = [current_job().astep(title, drafts.append, title) for title in ("short", "long")]
+        await asyncio.gather(*steps, return_exceptions=True)
+
+    with closing(app):
+        handle = article.enqueue()
+        with injection.configured(server, "maxmemory", used_memory(server) // 2):
+            app.run(burst=True)
+        assert (handle.info().status, handle.info().attempts, drafts) == ("delayed", 0, [])
 
 
 @both_servers

@@ -6,6 +6,7 @@ import tarfile
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import datetime
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -26,9 +27,10 @@ SCHEMA_8 = "6c9850c"
 SCHEMA_9 = "d783abfb"
 WITH_BATCHES = "c6969430"  # also schema 9
 SCHEMA_10 = "68974249"
+SCHEMA_11 = "85e866d1"
 
 
-@pytest.fixture(params=[SCHEMA_8, SCHEMA_9, WITH_BATCHES, SCHEMA_10])
+@pytest.fixture(params=[SCHEMA_8, SCHEMA_9, WITH_BATCHES, SCHEMA_10, SCHEMA_11])
 def folder(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Folder]:
     """The commit's folder as the working directory, with its embedded server running."""
     folder = Folder(tmp_path / request.param, ROOT)
@@ -116,7 +118,7 @@ def test_typed_jobs_and_django_tasks_keep_their_values(folder: Folder) -> None:
     folder.call("programs", "finish")
 
 
-@pytest.mark.parametrize("folder", [WITH_BATCHES, SCHEMA_10], indirect=True)
+@pytest.mark.parametrize("folder", [WITH_BATCHES, SCHEMA_10, SCHEMA_11], indirect=True)
 @pytest.mark.parametrize("subject", ["batches", "rates", "listing", "zones", "outbox"])
 def test_pipelines_continue(folder: Folder, subject: str) -> None:
     folder.run("pipelines", *CLI, "upgrade")
@@ -125,8 +127,14 @@ def test_pipelines_continue(folder: Folder, subject: str) -> None:
     folder.run("pipelines", *CLI, "doctor")
 
 
-@pytest.mark.parametrize("folder", [SCHEMA_10], indirect=True)
-@pytest.mark.parametrize("subject", ["values", "filling", "cancellation", "schedule", "outbox"])
+@pytest.mark.parametrize(
+    "folder,subject",
+    [
+        *product([SCHEMA_10, SCHEMA_11], ["values", "filling", "cancellation", "schedule", "outbox"]),
+        (SCHEMA_11, "agent"),
+    ],
+    indirect=["folder"],
+)
 def test_long_jobs_continue(folder: Folder, subject: str) -> None:
     folder.run("long_jobs", *CLI, "upgrade")
     folder.call("long_jobs", f"check_{subject}")
