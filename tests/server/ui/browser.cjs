@@ -503,7 +503,7 @@ const commands = {
   },
 
   /** Go from the overview through the inbox to a waiting job, and answer true. */
-  async approve(browser, options) {
+  async answerFromInbox(browser, options) {
     const { context, page } = await open(browser, options, { viewport: options.viewport, reducedMotion: "reduce" });
     await signIn(page, options.token);
     const problems = [];

@@ -150,7 +150,7 @@ def test_long_step_is_read_and_approved_in_a_browser(
     pictures = Path(os.environ.get("SHAMPOO_SCREENSHOTS") or tmp_path).resolve() / f"approval-{device}"
     token = queue.shampoo.registry.issue_token("boss", scope="ops:write").token
     options = {"token": token, "viewport": VIEWPORTS[device], "pictures": str(pictures)}
-    report = run_driver(server.url, tmp_path, "approve", kind="refund", **options)
+    report = run_driver(server.url, tmp_path, "answerFromInbox", kind="refund", **options)
     assert '"amount": 4711' in report.pop("text")
     assert report == {"problems": [], "isButtonInView": True, "flash": "Message sent."}
     assert read_messages(boss, job_id) == {"approval": True}

@@ -142,7 +142,9 @@ FAULTS = {
     "no held results": Fault(
         "waits for its batch", 2, "engine/store/finished.lua", "= Finished.is_batch_read(ctx, batch)", "= false"
     ),
-    "forgotten fill": Fault("created twice", 2, "engine/creation/filling.lua", "call('HGET', hash, key)", "false"),
+    "forgotten fill": Fault(
+        "created twice", 2, "engine/creation/filling.lua", "call('HGET', Batches.fill_key(ctx, batch), key)", "false"
+    ),
     "lost step": Fault(
         "runs step", 26, "engine/store/values.lua", "'HSET', key, field, entry", "'HSET', key, 'x', entry"
     ),
