@@ -10,6 +10,7 @@ import click
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.invocation import Command, ExitStatus, SharedOption, current
 from shampoo_queue.cli.shared_options import connect_client, read_stdin
+from shampoo_queue.cli.values import pasted_id
 from shampoo_queue.contract import JobClaimResult, Meta
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations.jobs import values, waits
@@ -73,7 +74,7 @@ def job_receive(name: str) -> int:
 
 
 @_command("wait")
-@click.argument("batch_id")
+@click.argument("batch_id", type=pasted_id)
 def job_wait(batch_id: str) -> int:
     """Exit with 75 until a batch of the running job ends, and with 65 if it has failed."""
     try:
