@@ -1,4 +1,4 @@
-"""`Run`: what one run of a job has done so far, behind the methods of `Job` that store, load and wait.
+"""`Run`: what one run of a job has done so far, and the rules for its steps, values, waits and batches.
 
 Each step, message and batch has a name, which a run uses once. A later run gets what the earlier run got. Where that
 is impossible, the job fails.
@@ -9,27 +9,19 @@ import json
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
 
 from shampoo_queue.contract import safe_name
-from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.contract.option_types import Duration, to_seconds
-from shampoo_queue.operations.calls.arguments import encode_delay
-from shampoo_queue.operations.jobs.filling import current_fill
 from shampoo_queue.operations.jobs.running_step import CallPath, current_call
-from shampoo_queue.operations.jobs.values import check_value_name, encode_plain
 from shampoo_queue.worker.decisions.exceptions import Fail, Lost, Suspended, mark_implicit, record_decision
 from shampoo_queue.worker.lease_handle import LeaseHandle
 from shampoo_queue.worker.resume import transactions
 from shampoo_queue.worker.resume.async_calls import AsyncCalls
-from shampoo_queue.worker.resume.call_threads import call_apart, find_running_loop, finish_apart
-from shampoo_queue.worker.resume.errors import BatchFailed
+from shampoo_queue.worker.resume.call_threads import call_apart, find_running_loop
 from shampoo_queue.worker.resume.scopes import Call, Name, Raised, Scope, Scopes
 from shampoo_queue.worker.resume.values import RunValues
 
 _STEP_CURE = "handle the error inside the step's function, or use job.try_step(), which stores the error"
 _TIMEOUT_CURE = "put the timeout or the race inside the step's function"
-_BATCH_CURE = "to go on all the same, call job.wait through job.try_step()"
 
 
 class Run:
@@ -40,7 +32,7 @@ class Run:
     """
 
     def __init__(self, handle: LeaseHandle, thread_id: int | None) -> None:
-        self._handle = handle
+        self.handle = handle
         self._thread_id = thread_id
         self._scopes = Scopes()
         self._lock = threading.Condition()  # an event loop takes it too, so never hold it during a call
@@ -72,7 +64,7 @@ class Run:
         with self._lock:
             return self._scopes.has_left_step(error)
 
-    def _begin(self, name: Name = (), call: Call | None = None) -> Scope:
+    def begin(self, name: Name = (), call: Call | None = None) -> Scope:
         """Return the current scope if something may begin in it. Otherwise leave the handler."""
         with self._lock:
             scope = self._scope
@@ -80,6 +72,13 @@ class Run:
             if is_late or not self._scopes.may_begin(scope, name, call):
                 raise self._turn_away()
             return scope
+
+    def begin_wait(self, name: Name = (), call: Call | None = None) -> Scope:
+        """Like `begin`. After the handler's error a running step may finish, but its wait must not replace that."""
+        if self._has_ended:
+            with self._lock:
+                self._scope.block()
+        return self.begin(name, call)
 
     def _is_in_handler(self) -> bool:
         """Middleware runs in the handler's thread, and may save a value after the handler's error."""
@@ -92,7 +91,8 @@ class Run:
         # `Suspended` would end a thread of `multiprocessing.pool.ThreadPool`, whose caller then waits forever.
         return Suspended(reason) if self._is_in_handler() or _is_on_loop() else Lost(reason)
 
-    def _reserve(self, scope: Scope, name: Name) -> None:
+    def reserve(self, scope: Scope, name: Name) -> None:
+        """Use a name, or fail the job if the run has used it."""
         with self._lock:
             is_free = self._scopes.reserve(scope, name)
         if not is_free:
@@ -116,20 +116,22 @@ class Run:
 
     def pass_safe_point(self, name: Name) -> None:
         """Give the job back if its worker is stopping, unless that would hide an error and refund its attempt."""
-        self._offer_interruption(name)
-        with self._noting_suspension():
-            self._handle.check_run(is_safe_point=self._is_safe())
+        self.offer_interruption(name)
+        with self.noting_suspension():
+            self.handle.check_run(is_safe_point=self._is_safe())
 
-    def _offer_interruption(self, name: Name) -> None:
+    def offer_interruption(self, name: Name) -> None:
+        """Let `app.testing(interrupt=True)` end the run here."""
         if self._is_safe():
-            with self._noting_suspension():
-                self._handle.interrupt(name)
+            with self.noting_suspension():
+                self.handle.interrupt(name)
 
     def _is_safe(self) -> bool:
         return not (self._has_ended or self._scopes.has_errors)
 
     @contextmanager
-    def _noting_suspension(self) -> Iterator[None]:
+    def noting_suspension(self) -> Iterator[None]:
+        """Keep the enclosing steps from being stored if the block is suspended."""
         try:
             yield
         except Suspended:
@@ -156,8 +158,8 @@ class Run:
     def inside_step(self, name: str, call: Call) -> Iterator[None]:
         """Surround a step. If the block raises, its names are free again, and the run cannot go past it."""
         key = "step", name
-        parent = self._begin(key, call)
-        self._reserve(parent, key)
+        parent = self.begin(key, call)
+        self.reserve(parent, key)
         is_in_thread = not _is_on_loop()
         with self._lock:
             scope = self._scopes.enter(parent, name, _knows_job())
@@ -165,7 +167,7 @@ class Run:
         has_finished = False
         try:
             with (
-                self._watching(parent, key, call, f"the step {safe_name(name)}", _STEP_CURE),
+                self.watching(parent, key, call, f"the step {safe_name(name)}", _STEP_CURE),
                 current_call.set(scope.path),
             ):
                 yield
@@ -179,7 +181,8 @@ class Run:
                 self._lock.notify_all()
 
     @contextmanager
-    def _watching(self, scope: Scope, name: Name, call: Call, subject: str, cure: str) -> Iterator[None]:
+    def watching(self, scope: Scope, name: Name, call: Call, subject: str, cure: str) -> Iterator[None]:
+        """Record whether a step or a wait raises, because the run cannot go past its error."""
         try:
             yield
         except Suspended:
@@ -199,7 +202,7 @@ class Run:
         """Return a finished step's JSON, or None if its function must run. Skipping it uses the names inside it."""
         text = self.values.find("step", name)
         if text is None:
-            self._handle.check_run(is_safe_point=False)
+            self.handle.check_run(is_safe_point=False)
         elif inner_names := self.values.find("inner", name):
             with self._lock:
                 for each in json.loads(inner_names):
@@ -218,105 +221,11 @@ class Run:
             if self._scope.is_cut_short:
                 raise self._turn_away()
 
-    # Values
-
-    def save(self, name: str, value: Any) -> None:
-        """Store plain JSON."""
-        self.refuse_transaction("job.save()")
-        self.values.store("value", name, self._prepare_save(name, value))
-        self.pass_safe_point(("value", name))
-
-    async def asave(self, name: str, value: Any) -> None:
-        """Like `save`. Encodes the value on the event loop, so that no other task changes it meanwhile."""
-        async with self.async_calls.track():
-            text = self._prepare_save(name, value)
-            await self.arefuse_transaction("job.save()")
-            await finish_apart(self.values.store, "value", name, text)
-            self.pass_safe_point(("value", name))
-
-    def _prepare_save(self, name: str, value: Any) -> str:
-        check_value_name(name)
-        self._begin()
-        if current_fill.get():
-            cause = "job.save() is inside a batch's with block, where no cursor can tell which jobs it has skipped"
-            raise self.refuse(f"{cause}: save after the block, and give each chunk a batch of its own")
-        return encode_plain(value)
-
-    def load(self, name: str, default: Any) -> Any:
-        """Return a new copy of a saved value."""
-        text = self.values.find("value", check_value_name(name))
-        return default if text is None else json.loads(text)
-
-    async def aload(self, name: str, default: Any) -> Any:
-        """Like `load`."""
-        if not self.values.is_loaded:
-            async with self.async_calls.track():
-                await self.values.aload()
-        return self.load(name, default)
-
-    # Waits
-
-    def receive(self, name: str, timeout: Duration | None) -> Any:
-        """Return a message, or raise `TimeoutError` or `Suspended`."""
-        seconds = self._begin_receive(name, timeout)
-        with self._noting_suspension():
-            return self._end_receive(name, self._handle.receive_message(name, seconds))
-
-    async def areceive(self, name: str, timeout: Duration | None) -> Any:
-        """Like `receive`."""
-        async with self.async_calls.track():
-            seconds = self._begin_receive(name, timeout)
-            with self._noting_suspension():
-                return self._end_receive(name, await call_apart(self._handle.receive_message, name, seconds))
-
-    def _begin_receive(self, name: str, timeout: Duration | None) -> float | None:
-        seconds = None if timeout is None else encode_delay("timeout", to_seconds(timeout)) / 1000
-        self._reserve(self._begin_wait(), ("message", check_value_name(name)))
-        return seconds
-
-    def _begin_wait(self, name: Name = (), call: Call | None = None) -> Scope:
-        if self._has_ended:  # a running step may finish, but its wait must not replace the handler's error
-            with self._lock:
-                self._scope.block()
-        return self._begin(name, call)
-
-    def _end_receive(self, name: str, text: str | None) -> Any:
-        self._offer_interruption(("message", name))
-        if text is None:
-            raise TimeoutError(f"the message {safe_name(name)} did not arrive in time")
-        return json.loads(text)
-
-    def wait(self, batch_id: str) -> None:
-        """Return once a batch has completed, or raise `BatchFailed` or `Suspended`."""
-        self.refuse_transaction("job.wait()")
-        self.announce_closes()
-        with self._waiting_for(batch_id):
-            _require_completed(batch_id, self._handle.wait_for_batch(batch_id))
-
-    async def await_batch(self, batch_id: str) -> None:
-        """Like `wait`."""
-        async with self.async_calls.track():
-            await self.arefuse_transaction("job.wait()")
-            await self.aannounce_closes()
-            with self._waiting_for(batch_id):
-                _require_completed(batch_id, await call_apart(self._handle.wait_for_batch, batch_id))
-
-    @contextmanager
-    def _waiting_for(self, batch_id: str) -> Iterator[None]:
-        name, call = ("wait", batch_id), Call(self.wait, (), {})
-        scope = self._begin_wait(name, call)
-        with self._watching(scope, name, call, "a batch that has failed", _BATCH_CURE):
-            try:
-                yield
-            except InvalidArgument as error:
-                raise self.refuse(error.detail) from None
-        self._offer_interruption(name)
-
     # Batches
 
     def begin_batch(self, name: str, project: str, step: str) -> None:
         """Use the name of a batch in the current step."""
-        self._reserve(self._begin(), ("batch", name, project, step))
+        self.reserve(self.begin(), ("batch", name, project, step))
 
     def free_batch(self, name: str, project: str, step: str) -> None:
         """Let the run open a batch again, because its block has raised."""
@@ -341,8 +250,8 @@ class Run:
 
     def before_close(self, name: str, project: str, step: str) -> None:
         """Leave the handler if a batch must not close now, because an error inside its block may have cost it jobs."""
-        self._begin()
-        self._offer_interruption(("batch", name, project, step))
+        self.begin()
+        self.offer_interruption(("batch", name, project, step))
 
 
 def _is_on_loop() -> bool:
@@ -351,8 +260,3 @@ def _is_on_loop() -> bool:
 
 def _knows_job() -> bool:
     return record_decision.get() is not None
-
-
-def _require_completed(batch_id: str, has_completed: bool) -> None:
-    if not has_completed:
-        raise BatchFailed(batch_id)
