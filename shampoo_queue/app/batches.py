@@ -249,7 +249,7 @@ class Batch:
 def _refuse_own_job(batch_id: str) -> None:
     job = find_running_job()
     if job is not None and job.batch_id == batch_id:
-        raise InvalidArgument("a job cannot wait for its own batch: enqueue a job with after=[batch] instead")
+        raise InvalidArgument("a job cannot wait for the batch that it is in: enqueue a job with after=[batch] instead")
 
 
 def resolve_batch(batch: Batch | str | None) -> Batch | str | None:

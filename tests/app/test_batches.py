@@ -91,4 +91,4 @@ def test_job_cannot_wait_for_its_own_batch(app: App, inline: InlineWorker) -> No
     with app.batch("self") as batch:
         handle = wait.options(batch=batch).enqueue()
     assert batch.wait().status == "failed"
-    assert "cannot wait for its own batch" in (handle.info().last_error or "")
+    assert "cannot wait for the batch that it is in" in (handle.info().last_error or "")

@@ -53,7 +53,7 @@ def test_job_cannot_wait_for_its_own_batch(queue: Queue, client: Client, option:
     later_batch, _ = fill(client, 1, after_any=[report])
     before = queue.contents()
     for parent in (batch_id, report, later_batch):
-        with pytest.raises(InvalidArgument, match="cannot wait for its own batch"):
+        with pytest.raises(InvalidArgument, match="cannot wait for the batch that it is in"):
             follow(client, batch_id=batch_id, **{option: [parent]})
     assert queue.contents() == before
 

@@ -91,5 +91,5 @@ def test_job_cannot_wait_for_a_batch_that_has_skipped_a_job_which_waits_for_its_
     first, _ = fill(client, 0, close=False)
     client.enqueue(kind="k", project="p", unique_key="u", after=[first])
     second, _ = fill(client, 1, unique_key="u")
-    with pytest.raises(InvalidArgument, match="its own batch"):
+    with pytest.raises(InvalidArgument, match="the batch that it is in"):
         client.enqueue(kind="k", batch_id=first, after=[second])

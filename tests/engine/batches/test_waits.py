@@ -192,7 +192,7 @@ def test_child_may_not_wait_for_a_batch_that_needs_its_waiting_parent(client: Cl
     child = client.job_claim(kind="k")
     with pytest.raises(errors.InvalidArgument, match="cannot end before this job"):
         wait(client, child, fan_out(client, child, 1, after=[claim.job_id]))
-    with pytest.raises(errors.InvalidArgument, match="its own batch"):
+    with pytest.raises(errors.InvalidArgument, match="the batch that it is in"):
         client.enqueue(kind="k", batch_id=batch_id, after=[claim.job_id])
 
 
