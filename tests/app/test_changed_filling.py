@@ -251,6 +251,26 @@ def test_second_batch_of_a_name_is_refused(app: App, inline: InlineWorker) -> No
     assert jobs.pages == [0]
 
 
+@pytest.mark.parametrize("is_inside", [True, False])
+def test_cursor_may_be_saved_only_after_the_block(app: App, inline: InlineWorker, is_inside: bool) -> None:
+    jobs = Pipeline(app)
+
+    @app.job
+    def split() -> None:
+        with app.batch("document") as batch:
+            jobs.page.options(batch=batch).enqueue(1)
+            if is_inside:
+                current_job().save("page", 1)
+        current_job().save("page", 1)
+
+    handle = split.enqueue()
+    inline.drain()
+    if is_inside:
+        check_refused(handle, "inside a batch's with block", "save after the block", attempts=1)
+    else:
+        assert handle.info().status == "completed"
+
+
 def try_twice(function: Callable[[], object]) -> None:
     try:
         function()
