@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import click
 import pytest
 
+from shampoo_queue.cli.invocation import ExitStatus
 from shampoo_queue.cli.root import COMMANDS, shampoo
 from shampoo_queue.client import Ops
 from shampoo_queue.client.environment import DURABILITY_SECONDS
@@ -37,6 +38,11 @@ def test_root_help_groups_the_commands(cli: Cli) -> None:
     text = cli.run("--help").out.decode()
     assert "\nInspect:\n  status " in text
     assert "\nRun a service:\n  work " in text
+
+
+def test_root_help_lists_every_exit_status(cli: Cli) -> None:
+    statuses = cli.run("--help").out.decode().partition("Exit status:")[2]
+    assert [int(number) for number in re.findall("[0-9]+", statuses)] == sorted(ExitStatus)
 
 
 def test_root_help_repeats_each_summary_exactly() -> None:
