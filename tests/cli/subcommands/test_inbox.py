@@ -36,6 +36,16 @@ def test_waiting_jobs_are_listed_with_their_message_and_age(cli: Cli, boss: Clie
         assert not re.search(r"\bdue\b|due.at|until", plain(on_terminal(cli, *command)))
 
 
+def test_history_shows_no_delay_for_a_wait_without_an_end(cli: Cli, boss: Client) -> None:
+    job_id = ask(boss)
+    shown = plain(on_terminal(cli, "history", job_id))
+    assert "claimed -> queued" in shown
+    assert "delay_ms" not in shown
+    boss.send(job_id, "approval", True)
+    boss.call("job_defer", {"job_id": job_id, "fence": boss.job_claim().fence, "delay_seconds": 60})
+    assert re.findall(r"delay_ms\s+([0-9]+)", plain(on_terminal(cli, "history", job_id))) == ["60000"]
+
+
 def test_job_show_prints_each_entry_whole_and_masked(cli: Cli, boss: Client) -> None:
     steps = {"quote": {"why": "\x1b" + "x" * 5_000, "amount": 4711}, "model": {"shampoo:error": ["OSError", "down"]}}
     job_id = ask(boss, steps=steps, values={"account": {"api_key": "hunter2hunter2"}})

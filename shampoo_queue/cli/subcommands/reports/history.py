@@ -26,6 +26,7 @@ from shampoo_queue.util.reading import read_file
 PAGE_SIZE = contract.limit("history_page")
 DEFAULT_LIMIT = 100
 POLL_SECONDS = 1.0
+ENDLESS_WAIT_MS = contract.limit("delay") * 1000  # a wait without an end is stored as the longest delay
 DETAILS = ("project", "attempts", "fence", "delay_ms", "group", "group_delay_ms", "reason", "missed")
 # Colors by the last part of an event's name. An event that is not listed gets the color of its `to` state.
 EVENT_COLORS = {
@@ -255,7 +256,10 @@ def _describe_event(event: Event) -> Text:
     if event.to:
         parts.append(f"{event.from_ or ''} -> {event.to}".lstrip())
     parts.append(f"by {render.format_caller(event.actor, event.holder)}")
-    parts += [f"{name} {event[name]}" for name in DETAILS if event.get(name)]
+    details = {name: event[name] for name in DETAILS if event.get(name)}
+    if event.event == "job.deferred" and event.delay_ms == ENDLESS_WAIT_MS:
+        del details["delay_ms"]
+    parts += [f"{name} {value}" for name, value in details.items()]
     line = Text(streams.escape(" ".join(parts)))
     color = EVENT_COLORS.get(event.event.partition(".")[2]) or render.STATE_COLORS.get(event.to or "", "bold")
     line.highlight_words([label], color)
