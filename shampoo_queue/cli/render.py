@@ -58,6 +58,11 @@ def show(*parts: RenderableType) -> None:
     streams.write_text("\n".join(line.rstrip() for line in buffer.getvalue().split("\n")))
 
 
+def show_line(text: str, style: str = "") -> None:
+    """Print one `line` to stdout."""
+    show(line(text, style))
+
+
 def line(text: str, style: str = "") -> Segments:
     """Escape a line and leave its wrapping to the terminal, so that it can be copied in one piece."""
     return Segments([Segment(streams.escape(text), Style.parse(style)), Segment.line()])

@@ -22,11 +22,10 @@ from click.core import ParameterSource
 
 from shampoo_queue import Event, Shampoo
 from shampoo_queue.admin.checks.replay import replay
-from shampoo_queue.cli import render
 from shampoo_queue.cli.hosting.supervisor import Child
 from shampoo_queue.cli.invocation import Command, ExitStatus, current
 from shampoo_queue.cli.output import progress
-from shampoo_queue.cli.render import pluralize
+from shampoo_queue.cli.render import pluralize, show_line
 from shampoo_queue.cli.subcommands.demo.fleet import run_fleet
 from shampoo_queue.cli.subcommands.demo.hashers import KIND, hash_file, run_worker
 from shampoo_queue.cli.subcommands.reports.history import iter_events
@@ -72,20 +71,20 @@ def demo(workers: int, fleet: bool) -> ExitStatus:
         if url == DEFAULT_URL and current().url is None:
             url = f"embedded://{quote(directory)}"
         with Shampoo.connect(url, profile=profile, durability="memory") as queue:
-            _print(f"Queue {queue.url}, profile {profile}", "dim")
+            show_line(f"Queue {queue.url}, profile {profile}", "dim")
             if fleet:
                 checks = run_fleet(queue, url, Path(directory))
             else:
                 checks = _run(queue, url, list_source_files(), workers)
-    _print("")
+    show_line("")
     for description, violations in checks.items():
         if violations:
             line = f"FAILED  {description}: see {violations[0]}"
             if len(violations) > 1:
                 line += f" and {len(violations) - 1:,} more"
-            _print(line, "bold red")
+            show_line(line, "bold red")
         else:
-            _print(f"ok      {description}", "green")
+            show_line(f"ok      {description}", "green")
     if any(checks.values()):
         return ExitStatus.FAILED
     return ExitStatus.OK
@@ -98,10 +97,6 @@ def _make_temporary_folder() -> tempfile.TemporaryDirectory[str]:
         raise ConfigurationError(
             "the demo needs a writable temporary folder: set TMPDIR to one, or add --tmpfs /tmp to docker run"
         ) from None
-
-
-def _print(line: str, style: str = "") -> None:
-    render.show(render.line(line, style))
 
 
 def list_source_files() -> list[Path]:
@@ -119,7 +114,7 @@ def _interrupt(_force: bool) -> None:
 
 def _run(queue: Shampoo, url: str, files: list[Path], workers: int) -> dict[str, list[str]]:
     """Hash the files in an empty profile, and return the outcome of `check_results`."""
-    _print(f"Hashing {len(files):,} files with {workers} workers", "bold")
+    show_line(f"Hashing {len(files):,} files with {workers} workers", "bold")
     names = [f"worker-{number}" for number in range(1, workers + 1)]
     lane_id = _open_lane(queue, names)
     payloads = _create_jobs(queue, lane_id, [json.dumps({"path": str(path)}) for path in files])
@@ -158,7 +153,7 @@ def _create_jobs(queue: Shampoo, lane_id: str, payloads: list[str]) -> dict[str,
     jobs = [{"kind": KIND, "lane_id": lane_id, "payload": payload} for payload in payloads]
     results = queue.client("conductor").create_many(jobs)
     created = {result.job_id: payload for result, payload in zip(results, payloads, strict=True)}
-    _print(f"Created {len(jobs):,} jobs in lane {lane_id} in {time.monotonic() - started_at:.1f} s")
+    show_line(f"Created {len(jobs):,} jobs in lane {lane_id} in {time.monotonic() - started_at:.1f} s")
     return created
 
 
@@ -170,7 +165,7 @@ def _crash_worker(queue: Shampoo, url: str, name: str) -> list[Record]:
         return []
     queue.ops.profile_exists()  # after this round trip, the server has run everything the worker sent
     claims = queue.ops.held_by("principal", name)
-    _print(f"Killed {name} (pid {child.process.pid}) while it held {pluralize(len(claims), 'job')}", "yellow")
+    show_line(f"Killed {name} (pid {child.process.pid}) while it held {pluralize(len(claims), 'job')}", "yellow")
     return [dict(claim) for claim in claims]
 
 
@@ -186,14 +181,14 @@ def _wait_for_jobs(queue: Shampoo, children: list[Child], total: int) -> bool:
                 last_event_at = time.monotonic()
                 finished += event.event in FINAL_EVENTS
                 if event.event == "job.reclaimed":
-                    _print(f"  lease expired: {event.actor} took over job {event.entity_id} from {event.reason}")
+                    show_line(f"  lease expired: {event.actor} took over job {event.entity_id} from {event.reason}")
             report("hashing files", finished, total)
             alive = any(child.poll() is None for child in children)
             if not alive or time.monotonic() - last_event_at > STALL_SECONDS:
-                _print("Giving up: the workers are not making progress", "bold red")
+                show_line("Giving up: the workers are not making progress", "bold red")
                 return False
             time.sleep(POLL_SECONDS)
-    _print(f"Finished {finished:,} jobs in {time.monotonic() - started_at:.1f} s")
+    show_line(f"Finished {finished:,} jobs in {time.monotonic() - started_at:.1f} s")
     return True
 
 
@@ -205,7 +200,7 @@ def _merge_lane(queue: Shampoo, lane_id: str, assignee: str, jobs: Mapping[str, 
     queue.client(assignee).lane_review(lane_id=lane_id, decision="submit")
     conductor.lane_review(lane_id=lane_id, decision="approve")
     conductor.lane_merge(lane_id=lane_id, outcome="merged", result_commit=digest)
-    _print(f"Lane submitted by {assignee}, approved and merged as {digest[:12]}")
+    show_line(f"Lane submitted by {assignee}, approved and merged as {digest[:12]}")
 
 
 def _hash_directly(payload: str) -> Record:

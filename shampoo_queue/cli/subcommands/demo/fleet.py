@@ -132,9 +132,9 @@ def _create_repository(path: Path) -> Git:
 
 
 def _show_command(command: str, output: str = "") -> None:
-    render.show(render.line(f"$ {command}", "bold"))
+    render.show_line(f"$ {command}", "bold")
     for line in output.splitlines():
-        render.show(render.line(line))
+        render.show_line(line)
 
 
 @contextmanager
@@ -168,9 +168,9 @@ def _conduct(worker: Child, variables: dict[str, str], kill_at: str | None = Non
                 if "task" not in step:
                     continue
                 text = f"{step['task']:<6}  {step['step']:<7}  {step['detail']}"
-                render.show(render.line(text, STEP_STYLES.get(step["step"], "")))
+                render.show_line(text, STEP_STYLES.get(step["step"], ""))
                 if step["task"] == kill_at and step["step"] != "waiting":
-                    render.show(render.line(f"Killed the conductor (pid {process.pid}); the agents go on", "yellow"))
+                    render.show_line(f"Killed the conductor (pid {process.pid}); the agents go on", "yellow")
                     return 0
             return process.wait()
         finally:

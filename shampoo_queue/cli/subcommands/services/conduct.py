@@ -9,11 +9,11 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from shampoo_queue.cli import streams, values
+from shampoo_queue.cli import render, streams, values
 from shampoo_queue.cli.invocation import Command, ExitStatus, current, setting_option
 from shampoo_queue.cli.output import is_interactive
 from shampoo_queue.cli.shared_options import caller_options, connect, export_connection
-from shampoo_queue.cli.subcommands.services.plan_progress import LiveRows, StepPrinter, show
+from shampoo_queue.cli.subcommands.services.plan_progress import LiveRows, StepPrinter
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.conductor.agents import PRESETS, Commands
@@ -88,7 +88,7 @@ def conduct(path: Path, quorum_id: str | None, restart: bool, **options: Any) ->
     settings: dict[str, Any] = {"quorum_id": quorum_id, "restart": restart, "commands": commands}
     with open_conductor(client, plan, default_path(), profile=queue.profile, project=project, **settings) as conductor:
         if is_interactive():
-            show(f"{plan.name}: merging into {plan.target}; quorum {conductor.quorum_id}", "bold")
+            render.show_line(f"{plan.name}: merging into {plan.target}; quorum {conductor.quorum_id}", "bold")
         else:
             streams.write_json({"plan": plan.name, "target": plan.target, "quorum_id": conductor.quorum_id})
         try:
@@ -200,7 +200,7 @@ def _summarize(conductor: Conductor, decided: Decisions) -> int:
         streams.log("Then run this command again.")
         return ExitStatus.FAILED
     if is_interactive():
-        show(f"Every task is merged into {conductor.plan.target}.", "bold")
+        render.show_line(f"Every task is merged into {conductor.plan.target}.", "bold")
     return ExitStatus.OK
 
 

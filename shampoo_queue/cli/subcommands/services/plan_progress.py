@@ -25,11 +25,6 @@ LASTING_STEPS = ("problem", "merged", "stuck")
 RESERVED_LINES = 6
 
 
-def show(text: str, style: str = "") -> None:
-    """Print a line on the terminal."""
-    render.show(render.line(text, style))
-
-
 class StepPrinter:
     """Prints a line whenever a task's step changes: as text on a terminal, and otherwise as JSON."""
 
@@ -60,10 +55,12 @@ class StepPrinter:
         detail = decision.detail
         if decision.job_id:
             detail = f"round {decision.round}, {detail} (job {decision.job_id})"
-        show(f"{name:<{self._name_width}}  {decision.step:<7}  {detail}", STEP_STYLES.get(decision.step, ""))
+        render.show_line(
+            f"{name:<{self._name_width}}  {decision.step:<7}  {detail}", STEP_STYLES.get(decision.step, "")
+        )
         # Print the remedy at once, because the other tasks may run for hours before the final summary is printed.
         if decision.remedy:
-            show(f"{'':<{self._name_width}}  to continue: {decision.remedy}")
+            render.show_line(f"{'':<{self._name_width}}  to continue: {decision.remedy}")
 
 
 class LiveRows:
