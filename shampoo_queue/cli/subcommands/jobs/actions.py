@@ -1,4 +1,4 @@
-"""Commands that change one job, or all that match filters: retry, run now, prioritize and cancel."""
+"""Commands that retry, run now, prioritize or cancel one job or all that match filters, and that message a job."""
 
 import shlex
 import sys
@@ -15,9 +15,10 @@ from shampoo_queue.cli.invocation import Command, FilterOption, current
 from shampoo_queue.cli.job_filters import FILTERS, parse_full_id, status_option
 from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.render import format_project
-from shampoo_queue.cli.shared_options import connect
+from shampoo_queue.cli.shared_options import connect, read_stdin
 from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError
 from shampoo_queue.operations import batches
+from shampoo_queue.operations.jobs.values import encode_plain, parse_typed, send_text
 from shampoo_queue.operations.manage.bulk_actions import BulkResult, warn_about_batch
 from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.queries import triage
@@ -147,6 +148,39 @@ def job_cancel(job_id: str | None, reason: str | None, yes: bool, **filters: str
     else:
         queue.ops.cancel(job_id, triage.CANCEL_REASON if reason is None else reason)
         emit({"job_id": job_id, "state": "failed", "cancelled": True}, committed=True)
+
+
+@click.command("send", cls=Command)
+@click.argument("job_id", callback=parse_full_id)
+@click.argument("name")
+@click.argument("text", metavar="JSON", required=False)
+@click.option(
+    "--last-event",
+    type=click.IntRange(min=1),
+    metavar="ID",
+    help="From 'job show'. Refuse if the job has run or changed since, and so may ask something else.",
+)
+def job_send(job_id: str, name: str, text: str | None, last_event: int | None) -> None:
+    """Send a job a message, such as the approval that it waits for.
+
+    The value is JSON, such as true or false ('-' reads stdin). Only the first message of a name counts.
+    A conductor's token also works.
+
+    \b
+    Example:
+      shampoo job send JOB_ID approval '{"by": "ada"}'
+    """
+    if text is None:
+        raise click.UsageError("Give the message's value as JSON after its name, such as true, false or null.")
+    value = parse_typed(read_stdin("JSON", "value", verbatim=False) if text == "-" else text)
+    queue = connect()
+    if queue.remote:
+        sent = queue.execute(send_text(queue.client().caller, job_id, name, encode_plain(value), last_event))
+    else:
+        sent = queue.ops.send(job_id, name, value, event=last_event or 0)
+    if sent.waiting_for:
+        streams.log(f"warning: the job still waits for another message: {sent.waiting_for!r}")
+    emit(sent.model_dump(), committed=True)
 
 
 def _parse_filter(job_id: str | None, filters: Mapping[str, Any]) -> triage.JobFilter:

@@ -17,7 +17,7 @@ from shampoo_queue.cli.listing import ERROR_PREVIEW_LENGTH, PAGING, build_row, d
 from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
 from shampoo_queue.cli.render import format_relative
 from shampoo_queue.cli.shared_options import connect, inspect
-from shampoo_queue.cli.subcommands.jobs import actions, messages, resuming
+from shampoo_queue.cli.subcommands.jobs import actions, resuming
 from shampoo_queue.contract.errors import BatchNotFound
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.text import strip_colors
@@ -46,7 +46,7 @@ _ANY_MESSAGE = "\0"  # what --waiting stands for without a name; no argument can
         actions.job_run_now,
         actions.job_prioritize,
         actions.job_cancel,
-        messages.job_send,
+        actions.job_send,
         resuming.job_save,
         resuming.job_load,
         resuming.job_receive,
