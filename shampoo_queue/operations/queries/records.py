@@ -267,7 +267,7 @@ def _read_in_order(
     return now, decode_text(stop), {decode_text(position): decode_job(*job) for position, *job in rows}
 
 
-def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None) -> Operation[ClaimList]:
+def list_claims(scope: Scope, /, *, limit: int | None = 100, **filters: str | None) -> Operation[ClaimList]:
     """Return claimed jobs in brief, whether their leases are live or expired.
 
     Args:

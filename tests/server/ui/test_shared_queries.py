@@ -22,7 +22,7 @@ from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue
 
 REFRESH = "/ui/kinds?part=live"
-SCANS = {"count_jobs", "list_unserved", "_list_first_claims", "group_failures", "list_jobs", "list_workers"}
+SCANS = {"count_jobs", "list_unserved_queues", "list_claims", "group_failures", "list_jobs", "list_workers"}
 
 
 @dataclass

@@ -7,7 +7,6 @@ from typing import Any
 from starlette.responses import Response
 
 from shampoo_queue.contract.results import QueueStatusResult
-from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.workers import read_statuses
 from shampoo_queue.operations.queries import probes, records, triage
 from shampoo_queue.operations.queries.search import read_snippets
@@ -17,7 +16,6 @@ from shampoo_queue.server.ui import charts
 from shampoo_queue.server.ui.addresses import read_window
 from shampoo_queue.server.ui.pages.kinds import list_unserved
 from shampoo_queue.server.ui.rendering import Page
-from shampoo_queue.storage.protocol import Operation
 
 _OVERVIEW_ROWS = 10
 
@@ -25,7 +23,7 @@ _OVERVIEW_ROWS = 10
 async def show_overview(page: Page) -> Response:
     """Show job counts, throughput, active leases, the backlog and Redis health."""
     counts = await page.shared.run(count_jobs)
-    claims = await page.shared.run(_list_first_claims)
+    claims = await page.shared.run(records.list_claims, limit=_OVERVIEW_ROWS)
     window = read_window(page)
     buckets = await page.shared.run(rates.read_rates, window=window)
     backlog = sorted((row for row in counts.kinds if row["oldest_since"]), key=lambda row: str(row["oldest_since"]))
@@ -51,10 +49,6 @@ async def show_overview(page: Page) -> Response:
         redis=redis_info,
         round_trip_ms=round_trip_ms,
     )
-
-
-def _list_first_claims(caller: Caller) -> Operation[records.ClaimList]:
-    return records.list_claims(caller, limit=_OVERVIEW_ROWS)
 
 
 async def _list_paused(page: Page, counts: QueueStatusResult, *, sees_all: bool) -> dict[str, list[str]]:
