@@ -71,8 +71,7 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
         options = _parse_options(request.headers)
         arguments = parse_object(await read_json_body(request))
     except CallError:
-        await context.verify()  # an invalid token takes precedence
-        await service.limit_rate(context)
+        await service.check_caller(context)
         raise
 
     wait_seconds = _parse_wait(request.headers) if tool == "job_claim" else None

@@ -64,8 +64,7 @@ async def run_operation(service: ToolService, request: Request) -> Response:
         for job_id, fence in envelope.own_claims.items():
             context.caller.own_claims.remember(job_id, fence)
     except CallError:
-        await context.verify()  # an invalid token takes precedence
-        await service.limit_rate(context)
+        await service.check_caller(context)
         raise
     previous_trace = forwarded_context.set(envelope.trace)
     try:

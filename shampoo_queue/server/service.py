@@ -176,6 +176,11 @@ class ToolService:
             await context.verify()
             raise RateLimited("too many calls by this principal")
 
+    async def check_caller(self, context: RequestContext) -> None:
+        """Check the token and the rate limit for a request that calls no tool. Their errors precede any other."""
+        await context.verify()
+        await self.limit_rate(context)
+
     async def call(
         self,
         context: RequestContext,

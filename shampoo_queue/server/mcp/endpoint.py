@@ -10,7 +10,6 @@ from starlette.types import Message, Receive, Scope, Send
 
 from shampoo_queue.contract import ALL_TOOLS, TOOLS
 from shampoo_queue.contract.errors import CallError, Unauthenticated
-from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import MAX_BODY_BYTES, JsonResponse, read_json_body
 from shampoo_queue.server.mcp.tools import MalformedMessage, create_server, parse_message
 from shampoo_queue.server.service import ToolService
@@ -37,31 +36,26 @@ class McpEndpoint:
         try:
             message = parse_message(await read_json_body(request))
         except MalformedMessage as error:
-            await self._check_caller(context)
+            await self._service.check_caller(context)
             await JsonResponse(error.response, 400)(scope, receive, send)
             return
         except CallError:
-            await self._check_caller(context)
+            await self._service.check_caller(context)
             raise
 
         is_tool_call = isinstance(message.envelope, JSONRPCRequest) and message.envelope.method == "tools/call"
         if not is_tool_call:
-            await self._check_caller(context)
+            await self._service.check_caller(context)
         request.state.tool_call = partial(self._service.call, context, interface="mcp"), message
         response = await self._run_sdk(request, message.encoded)
         # A tool's Lua script normally checks the token. If the MCP SDK rejected the call, no script ran, so check the
         # token here.
         if is_tool_call and not message.dispatched:
-            await self._check_caller(context)
+            await self._service.check_caller(context)
         if isinstance(message.error, Unauthenticated):
             raise message.error
         for event in response:
             await send(event)
-
-    async def _check_caller(self, context: RequestContext) -> None:
-        """Check the token and the rate limit for a request that calls no tool."""
-        await context.verify()
-        await self._service.limit_rate(context)
 
     async def _run_sdk(self, request: Request, body: bytes) -> list[Message]:
         """Pass a body to the SDK and buffer its response, which may still be replaced by a 401."""
