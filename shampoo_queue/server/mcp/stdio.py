@@ -31,19 +31,18 @@ DRAIN_SECONDS = 10.0  # how long to wait for running calls after stdin is closed
 _ENDLESS_FACTOR = 8
 
 
-async def serve_local(
-    service: ToolService, *, token: str | None, client_id: str, profile: str, holder: str | None = None
-) -> None:
-    """Serve directly from Redis as the token's principal or, without a token, as ``client_id`` in ``profile``.
+async def serve_local(service: ToolService, *, token: str | None, client_id: str) -> None:
+    """Serve directly from Redis as the token's principal or, without one, as ``client_id`` in the service's profile.
 
     Raises:
         Unauthenticated: The token or principal is invalid.
         Unavailable: Redis is unreachable.
         EngineError: Redis is misconfigured.
     """
+    environment = service.config.environment
     async with service:
         if token is None:  # trust `client_id` without proof, because this user has direct access to Redis anyway
-            context = service.auth.create_context(Identity(client_id, profile, ("tools",)), None)
+            context = service.auth.create_context(Identity(client_id, environment.profile, ("tools",)), None)
         else:
             context = await service.auth.identify(token)
         await context.verify()
@@ -56,7 +55,7 @@ async def serve_local(
                 token = latest
             return await service.call(context, *arguments, interface="mcp", **options)
 
-        await _serve(service.config.extensions, call_tool, holder)
+        await _serve(service.config.extensions, call_tool, environment.holder)
 
 
 async def serve_remote(url: str, token: str, *, extensions: bool, holder: str | None = None) -> None:

@@ -84,7 +84,7 @@ Exit status:
     default=20,
     help="How long open requests may continue after a stop signal.",
 )
-def serve(limit_concurrency: int, grace_seconds: float, log_level: str | None, log_format: str, **options: Any) -> None:
+def serve(limit_concurrency: int, log_level: str | None, log_format: str, **options: Any) -> None:
     """Serve the HTTP API, MCP, metrics and dashboard.
 
     Callers authenticate with a token from 'shampoo token issue', which determines their principal and profile. Several
@@ -116,7 +116,6 @@ def serve(limit_concurrency: int, grace_seconds: float, log_level: str | None, l
         verifier=_create_verifier(**jwt_options),
         concurrency=limit_concurrency,
         max_long_polls=share_of_open_files(limit_concurrency, 5),
-        grace_seconds=grace_seconds,
         environment=current().environment,
         **options,
     )
@@ -216,9 +215,7 @@ def mcp(with_extensions: bool) -> None:
         server = stdio.serve_remote(url, token, extensions=with_extensions, holder=environment.holder)
     else:
         service = ToolService(url, ServerConfig(extensions=with_extensions, environment=environment))
-        server = stdio.serve_local(
-            service, token=token, client_id=client_id or "", profile=environment.profile, holder=environment.holder
-        )
+        server = stdio.serve_local(service, token=token, client_id=client_id or "")
     try:
         asyncio.run(server)
     except Unauthenticated:
