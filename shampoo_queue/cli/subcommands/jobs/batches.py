@@ -250,7 +250,7 @@ def _describe_batch(record: Mapping[str, Any]) -> Iterator[RenderableType]:
         shown["incomplete"] = "cancelled while open, so it may lack jobs"
     shown["rate"] = batches.format_rate(record["rate"])
     if not record["ended_at"]:
-        shown["time left"] = _format_time_left(record) or "unknown"
+        shown["time left"] = format_duration(record["seconds_left"]) if record["seconds_left"] else "unknown"
     optional = ("cancelled", "cancelled_by", "reason", "created_by", "created_at", "ended_at")
     shown |= {name: record[name] for name in optional if record[name]}
     yield render.fields(shown)
@@ -277,12 +277,8 @@ def _summarize(entry: Mapping[str, Any], now: str) -> str:
     if entry["status"] == "open":
         parts.append(f"not closed, last changed {render.format_relative(entry['changed_at'], now)}")
     elif entry["seconds_left"]:
-        parts += [batches.format_rate(entry["rate"]), f"{_format_time_left(entry)} left"]
+        parts += [batches.format_rate(entry["rate"]), f"{format_duration(entry['seconds_left'])} left"]
     return ", ".join(parts)
-
-
-def _format_time_left(record: Mapping[str, Any]) -> str:
-    return format_duration(record["seconds_left"]) if record["seconds_left"] else ""
 
 
 def _draw_progress(record: Mapping[str, Any], width: int) -> Text:

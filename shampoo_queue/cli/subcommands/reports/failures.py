@@ -66,14 +66,7 @@ def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableTy
                 text = render.cell(f"of these: {message['text']}")
                 text.truncate(ERROR_PREVIEW_LENGTH, overflow="ellipsis")
                 rows.append(
-                    {
-                        **rows[-1],
-                        "cause": message["cause"],
-                        "jobs": message["jobs"],
-                        "kind": "",
-                        "job_id": "",
-                        "last_error": text,
-                    }
+                    {"cause": message["cause"], "jobs": message["jobs"], "kind": "", "job_id": "", "last_error": text}
                 )
     yield render.table(rows, numeric=["jobs"], flexible=["kind", "last_error"])
     yield render.pluralize(len(causes), "cause")
