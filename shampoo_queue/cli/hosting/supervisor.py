@@ -14,7 +14,7 @@ from dataclasses import replace
 from multiprocessing import Pipe
 from multiprocessing.connection import Connection
 
-from shampoo_queue.cli.hosting.main_loop import FAILURE_STATUS
+from shampoo_queue.cli.invocation import ExitStatus
 from shampoo_queue.util import systemd
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.signals import STOP_SIGNALS, StopRequest, stop_on_signals
@@ -138,7 +138,7 @@ class Supervisor:
             _terminate(self._children)
             status = wait_for_exit([child for child in self._children if child.restart_at is None], request)
             if self._has_lost_directory:
-                return request.exit_status or FAILURE_STATUS
+                return request.exit_status or ExitStatus.FAILED
             return status
 
     def _restart_exited(self) -> bool:
