@@ -47,14 +47,14 @@ function BatchCancellation.is_for_filler(batch)
   return batch.cancelled_for
 end
 
--- Closes and cancels a batch, unless it has completed. Returns whether that has changed anything.
+-- Closes and cancels a batch, unless it has completed.
 --
 -- `job_id` is the job whose failure is the cause, or nil if a caller asks for it. A caller's cancellation replaces
 -- that of a job, but not the other way round. `actor` is that caller's name, if this call is theirs.
 function BatchCancellation.accept(ctx, batch, job_id, actor)
   local is_repeated = batch.cancelled and (job_id or not (batch.has_spared or BatchCancellation.is_for_filler(batch)))
   if is_repeated or batch.status == 'completed' then
-    return false
+    return
   end
   if not batch.closed_at then
     Batches.set(batch, { closed_at = ctx.now, incomplete = '1' })
@@ -70,7 +70,6 @@ function BatchCancellation.accept(ctx, batch, job_id, actor)
   })
   Batches.request_upkeep(ctx, batch, 0)
   BatchCounts.settle(ctx, batch)
-  return true
 end
 
 -- Lifts a batch's cancellation. The jobs that it has not reached go on, and the others can be retried like any.
