@@ -56,16 +56,6 @@ function Index.set_timer(ctx, queue, at, at_text)
   end
 end
 
--- Holds back a job's whole group until timers.lua ends the delay.
-function Index.delay_group(ctx, job, delay_ms)
-  local ends_at = ctx.now + delay_ms
-  Groups.delay(ctx, job.project, job.group, ends_at)
-  ctx.check_timer_wakeups = true
-  if ends_at < ctx.next_due then
-    SlotTimers.set_next_due(ctx, ends_at)
-  end
-end
-
 -- If the kind's rate limit allows claims now, wakes up to `count` idle workers at the end of this call. Otherwise sets
 -- a timer for the moment when the limit allows the next claim.
 function Index.watch_rate(ctx, kind, count)

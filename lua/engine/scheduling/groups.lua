@@ -54,6 +54,10 @@ end
 -- Keeps all jobs of a group from being claimed before `ends_at`. Never shortens a delay that the group already has.
 function Groups.delay(ctx, project, group, ends_at)
   call('ZADD', ctx.prefix .. 'group_delays', 'GT', Codec.int(ends_at), escape(project) .. ':' .. group)
+  ctx.check_timer_wakeups = true
+  if ends_at < ctx.next_due then
+    SlotTimers.set_next_due(ctx, ends_at)
+  end
 end
 
 -- Returns when a group's delay ends, if it has one. That can be in the past until `end_delays` has run.
