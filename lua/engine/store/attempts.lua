@@ -8,30 +8,25 @@ local Limits = require('limits')
 
 local Attempts = {}
 
--- Returns `log` with a line added for the job's latest attempt, if the job has an owner. If the log is full, drops its
--- oldest line.
-local function with_latest(log, job)
-  local fence = tonumber(job.fence)
-  if not (job.owner and fence) then
+-- Returns the log of the job at `key`, with a line added for its latest attempt if the job has an owner. If the log is
+-- full, drops its oldest line.
+function Attempts.read(key)
+  local log, attempts, fence, changed_at, owner, holder =
+    unpack(redis.call('HMGET', key, 'attempt_log', 'attempts', 'fence', 'changed_at', 'owner', 'holder'))
+  log = log or ''
+  fence = tonumber(fence)
+  if not (owner and fence) then
     return log
   end
   -- The fence is normally the time of the claim. It can be later, after several claims in one millisecond or if the
   -- clock stepped back, so cap it at the time of the job's last change.
-  local started_at = math.min(fence, tonumber(job.changed_at) or fence)
+  local started_at = math.min(fence, tonumber(changed_at) or fence)
   local _, count = log:gsub('\n', '')
   if count >= Limits.attempt_log then
     log = log:sub(log:find('\n', 1, true) + 1)
   end
-  local entry = { job.attempts or '0', string.format('%.0f', started_at), job.owner, job.holder or '' }
+  local entry = { attempts or '0', string.format('%.0f', started_at), owner, holder or '' }
   return log .. cjson.encode(entry) .. '\n'
-end
-
--- Returns the log of the job at `key`, including its latest attempt.
-function Attempts.read(key)
-  local log, attempts, fence, changed_at, owner, holder =
-    unpack(redis.call('HMGET', key, 'attempt_log', 'attempts', 'fence', 'changed_at', 'owner', 'holder'))
-  local job = { attempts = attempts, fence = fence, changed_at = changed_at, owner = owner, holder = holder }
-  return with_latest(log or '', job)
 end
 
 -- Stores the latest attempt. Call it once, before the job loses its owner or gets another.
