@@ -105,7 +105,7 @@ function Oldest.waiting(ctx, queue)
     job_ids[#job_ids + 1] = job_id
   end
   add_oldest(Queues.key(ctx, 'ready', queue))
-  local _, _, grouped = Stats.count(ctx, queue)
+  local _, grouped = Stats.count_due(ctx, queue)
   if grouped > 0 then
     for group in pairs(find_groups(ctx, queue)) do
       add_oldest(Groups.queue_key(ctx, queue, group))
