@@ -26,6 +26,7 @@ from shampoo_queue.worker.state.commands import (
     CheckBacklog,
     FinishAndClaim,
     Leave,
+    QueueCommand,
     Renew,
     SendLog,
     SendProgress,
@@ -39,8 +40,6 @@ from shampoo_queue.worker.telemetry import lifecycle_log, log
 WAIT_RETRY_SECONDS = 1.0
 LOG_THREADS = 4
 WARNING_INTERVAL_SECONDS = 30.0
-
-QueueCommand = FinishAndClaim | WaitForWork | Leave | CheckBacklog | Renew | SendProgress | SendLog
 
 
 class Post(Protocol):

@@ -19,7 +19,7 @@ from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.outside_jobs import mark_outside_jobs
 from shampoo_queue.worker.runtime import line_budget
 from shampoo_queue.worker.runtime.helper_threads import PeriodicThread, SerialThread
-from shampoo_queue.worker.state.commands import Log, ReportDone, ReportFailure, ReportLost
+from shampoo_queue.worker.state.commands import Log, Report, ReportDone, ReportFailure, ReportLost
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.telemetry import lifecycle_log, log, log_failure, record_job_end, start_span, use_span
 
@@ -28,8 +28,6 @@ HUNG_HOOK_SECONDS = 30.0
 LAST_LINE_SECONDS = 2.0
 POLL_SECONDS = 0.1
 MAX_PENDING_CALLS = 1000
-
-Report = Log | ReportDone | ReportFailure | ReportLost
 
 
 class Reporter:
