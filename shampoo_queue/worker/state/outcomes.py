@@ -7,7 +7,7 @@ the job may have another owner, so the result is dropped and the job counts as l
 
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 
 from shampoo_queue.contract import JobCompleteResult, JobReleaseResult, limit
@@ -69,15 +69,10 @@ class Outcomes:
         """The number of outcomes that could be sent now."""
         return len(self._pending)
 
-    def count_results(self, in_flight: Iterable[Pending]) -> int:
-        """Return how many outcomes are here or in flight. Reports of a stop do not count, as they hold no work."""
-        outcomes = [outcome for _, outcome in (*self._pending, *in_flight)]
-        outcomes += [*self.held.values(), *(refusal.outcome for refusal in self.refused.values())]
-        return sum(outcome.outcome != "stopped" for outcome in outcomes)
-
-    def list_leases(self) -> list[Lease]:
-        """Return the lease of each outcome, whether it is ready, held or refused."""
-        return [lease for lease, _ in self._pending] + list(self.held) + list(self.refused)
+    def list_all(self) -> list[Pending]:
+        """Return each outcome, whether it is ready, held or refused."""
+        refused = [(lease, refusal.outcome) for lease, refusal in self.refused.items()]
+        return [*self._pending, *self.held.items(), *refused]
 
     def add(self, lease: Lease, result: HandlerResult) -> None:
         """Queue a handler's result.
