@@ -21,7 +21,9 @@ from shampoo_queue.operations.jobs.waits import WaitStatus, wait_for_batch
 from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker.decisions.exceptions import MAX_DELAY, Lost, Suspended
 from shampoo_queue.worker.handler_results import HandlerResult
+from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.lease_handle import LeaseHandle
+from shampoo_queue.worker.resume.call_threads import find_running_loop
 
 CLAIM_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired, Unauthenticated)  # these lose the job
 
@@ -38,7 +40,17 @@ class ClaimHandle(LeaseHandle):
         suspension: The run's result once `Suspended` has been raised, whatever the handler does afterwards.
     """
 
+    _handler: Handler
     suspension: HandlerResult | None = None
+
+    def require_no_loop(self, method: str) -> None:
+        """Raise if an async handler calls a method of `Job` on an event loop, which the call would block.
+
+        A synchronous handler may call it even with a running loop, because that loop is its own, as with Playwright.
+        """
+        if self._handler.runs_in == "async" and find_running_loop():
+            async_method = "await_batch" if method == "wait" else f"a{method}"
+            raise RuntimeError(f"job.{method}() would block the event loop: await job.{async_method}() instead")
 
     def call[T](self, operation: Callable[..., Operation[T]], *arguments: Any) -> T:
         """Run an operation that takes the caller and the claim. Raises `Lost` for any of `CLAIM_ERRORS`."""

@@ -13,7 +13,6 @@ from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.worker.decisions.exceptions import Lost, Suspended
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.handles.claim import CLAIM_ERRORS, ClaimHandle
-from shampoo_queue.worker.handles.worker import require_no_loop
 from shampoo_queue.worker.log_buffer import LogBuffer
 
 
@@ -66,9 +65,6 @@ class InlineLeaseHandle(ClaimHandle):
             if self._log.send(self._client):
                 return
 
-    def require_no_loop(self, method: str) -> None:
-        require_no_loop(self._handler, method)
-
     def call[T](self, operation: Callable[..., Operation[T]], *arguments: Any) -> T:
         try:
             return self._client.execute(operation(self._client.caller, self._claim, *arguments))
@@ -78,7 +74,7 @@ class InlineLeaseHandle(ClaimHandle):
     def check_run(self, is_safe_point: bool) -> None:
         if self.suspension:
             raise Suspended(self.suspension.reason)
-        self._raise_if_lost()
+        self.check()
 
     def interrupt(self, name: tuple[str, ...]) -> None:
         point = (self._claim.job_id, *name)
@@ -94,12 +90,5 @@ class InlineLeaseHandle(ClaimHandle):
         return super().receive_message(name, timeout_seconds)
 
     def check(self) -> None:
-        self.require_no_loop("check")
-        self._raise_if_lost()
-
-    async def acheck(self) -> None:
-        self._raise_if_lost()
-
-    def _raise_if_lost(self) -> None:
         if self.is_lost():
             raise Lost("this attempt has ended")

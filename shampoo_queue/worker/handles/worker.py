@@ -14,11 +14,10 @@ from shampoo_queue.contract.errors import Internal, NotDurable, RequestRejected,
 from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util.clock import now
 from shampoo_queue.worker.decisions.exceptions import Lost, Suspended
-from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.handles.claim import CLAIM_ERRORS, ClaimHandle
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.log_buffer import LogBuffer
-from shampoo_queue.worker.resume.call_threads import call_apart, find_running_loop
+from shampoo_queue.worker.resume.call_threads import call_apart
 from shampoo_queue.worker.state.leases import EXPIRED, Lease
 from shampoo_queue.worker.state.outcomes import SHUTDOWN_REASON
 from shampoo_queue.worker.state.shutdown import Shutdown
@@ -50,24 +49,12 @@ def write_log(lease: Lease, data: bytes) -> None:
     lease.log.write(data)
 
 
-def require_no_loop(handler: Handler, method: str) -> None:
-    """Raise if an async handler calls a method of `Job` on an event loop, which the call would block.
-
-    A synchronous handler may call it even with a running loop, because that loop is its own, as with Playwright.
-    """
-    if handler.runs_in == "async" and find_running_loop():
-        raise RuntimeError(f"job.{method}() would block the event loop: await job.{_name_async(method)}() instead")
-
-
-def _name_async(method: str) -> str:
-    return "await_batch" if method == "wait" else f"a{method}"
-
-
 class WorkerLeaseHandle(ClaimHandle):
     """Calls ``on_lost`` if the handler is the first to find that its job is gone."""
 
     def __init__(self, lease: Lease, client: Client, on_lost: Callable[[Lease, str], None], shutdown: Shutdown) -> None:
         self._lease = lease
+        self._handler = lease.handler
         self._client = client
         self._on_lost = on_lost
         self._shutdown = shutdown
@@ -94,9 +81,6 @@ class WorkerLeaseHandle(ClaimHandle):
 
     def write_log(self, data: bytes) -> None:
         write_log(self._lease, data)
-
-    def require_no_loop(self, method: str) -> None:
-        require_no_loop(self._lease.handler, method)
 
     def call[T](self, operation: Callable[..., Operation[T]], *arguments: Any) -> T:
         """Outlast an outage for as long as the lease does, so that it does not make a finished step run again."""
@@ -143,14 +127,10 @@ class WorkerLeaseHandle(ClaimHandle):
         self._lease.note_cut_short()
         raise Lost(self._lease.stop_reason or "the job has ended")
 
-    def check(self) -> None:
-        self.require_no_loop("check")
-        self._renew_now()
-
     async def acheck(self) -> None:
-        await call_apart(self._renew_now)
+        await call_apart(self.check)
 
-    def _renew_now(self) -> None:
+    def check(self) -> None:
         lease = self._lease
         if lease.stop_reason or lease.settled:
             self._raise_lost()
