@@ -39,16 +39,6 @@ def begin(lease: Lease) -> Job:
     return job
 
 
-def write_log(lease: Lease, data: bytes) -> None:
-    """Add UTF-8 to the log of an attempt, unless that has ended."""
-    if lease.settled:
-        return
-    if lease.log is None:
-        with _first_log_lock:
-            lease.log = lease.log or LogBuffer(lease.claim)
-    lease.log.write(data)
-
-
 class WorkerLeaseHandle(ClaimHandle):
     """Calls ``on_lost`` if the handler is the first to find that its job is gone."""
 
@@ -80,7 +70,14 @@ class WorkerLeaseHandle(ClaimHandle):
         self._lease.progress = progress
 
     def write_log(self, data: bytes) -> None:
-        write_log(self._lease, data)
+        """Add UTF-8 to the log of the attempt, unless that has ended."""
+        lease = self._lease
+        if lease.settled:
+            return
+        if lease.log is None:
+            with _first_log_lock:
+                lease.log = lease.log or LogBuffer(lease.claim)
+        lease.log.write(data)
 
     def call[T](self, operation: Callable[..., Operation[T]], *arguments: Any) -> T:
         """Outlast an outage for as long as the lease does, so that it does not make a finished step run again."""
