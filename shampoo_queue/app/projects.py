@@ -6,7 +6,7 @@ from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.invoke import find_running_job
-from shampoo_queue.worker.outside_jobs import find_unmarked_command
+from shampoo_queue.worker.outside_jobs import is_project_unknown
 
 
 @dataclass(frozen=True)
@@ -36,8 +36,7 @@ class ProjectInheritance:
         return self.names_several and self.connection.is_on_queue(job._queue_url, job.profile)  # noqa: SLF001
 
     def _refuse_lost_context(self) -> None:
-        command = find_unmarked_command()
-        if command and (self.names_several or command.names_several):
+        if is_project_unknown(app_names_several=self.names_several):
             raise InvalidArgument(
                 "this app serves several projects, and this thread or process does not know which job it works for: "
                 "pass project=, as in .options(project=...), or copy the job's context into the thread, as in "

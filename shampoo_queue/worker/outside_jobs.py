@@ -7,19 +7,11 @@ process's main code and of the hooks.
 import multiprocessing
 import os
 from contextvars import ContextVar
-from typing import NamedTuple
 
 # It is a variable so that it reaches the processes of handlers, and those that jobs start with `multiprocessing`.
 _VARIABLE = "_SHAMPOO_WORKER"
 
 _is_outside_jobs: ContextVar[bool] = ContextVar("is_outside_jobs", default=False)
-
-
-class WorkCommand(NamedTuple):
-    """A running `shampoo work`, and whether its `--project` options name several projects."""
-
-    pid: int
-    names_several: bool
 
 
 def announce_command(*, names_several: bool) -> None:
@@ -33,11 +25,11 @@ def mark_outside_jobs() -> None:
     _is_outside_jobs.set(True)
 
 
-def find_unmarked_command() -> WorkCommand | None:
-    """Return the `shampoo work` that this code runs under, unless the code is known to work for no job."""
+def is_project_unknown(*, app_names_several: bool) -> bool:
+    """Return whether this code may work for a job of a `shampoo work` whose app or options name several projects."""
     if _is_outside_jobs.get() or _VARIABLE not in os.environ:
-        return None
-    pid, names_several = map(int, os.environ[_VARIABLE].split())
+        return False
+    pid, command_names_several = map(int, os.environ[_VARIABLE].split())
     if pid != os.getpid() and multiprocessing.parent_process() is None:  # another program, which a job has started
-        return None
-    return WorkCommand(pid, bool(names_several))
+        return False
+    return app_names_several or bool(command_names_several)
