@@ -8,9 +8,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from shampoo_queue.util import trace
-from shampoo_queue.util.safe_logger import SafeLogger
-
-log = SafeLogger("shampoo_queue.worker")
+from shampoo_queue.worker.telemetry import log
 
 
 def _log_error(error: BaseException) -> None:

@@ -6,9 +6,7 @@ from collections.abc import Callable
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.jitter import uniform
-from shampoo_queue.util.safe_logger import SafeLogger
-
-log = SafeLogger("shampoo_queue.worker")
+from shampoo_queue.worker.telemetry import log
 
 LOG_INTERVAL_SECONDS = 30.0
 MIN_DELAY_SECONDS = 0.1
