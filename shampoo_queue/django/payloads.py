@@ -114,20 +114,14 @@ def decode_result(job: JobInfo, payload_json: str, alias: str, queue_name: str) 
     starts = [_to_project_time(attempt.started_at) for attempt in job.attempt_log]
     task = _decode_task(payload, job.priority, alias, queue_name)
     api = api_of(task)
-    result: TaskResult = api.TaskResult(
-        task=task,
-        id=job.job_id,
-        status=api.TaskResultStatus[_decode_status(job)],
-        enqueued_at=_to_project_time(payload.enqueued_at or job.created_at),
-        started_at=starts[0] if starts else None,
-        last_attempted_at=starts[-1] if starts else None,
-        finished_at=_to_project_time(job.changed_at) if job.ended else None,
-        args=payload.args,
-        kwargs=payload.kwargs,
-        backend=alias,
-        errors=_decode_errors(job, api),
-        worker_ids=_list_workers(job),
-    )
+    enqueued_at = _to_project_time(payload.enqueued_at or job.created_at)
+    result = build_result(task, job.job_id, payload.args, payload.kwargs, alias, enqueued_at)
+    status = api.TaskResultStatus[_decode_status(job)]
+    update_result(result, status=status, errors=_decode_errors(job, api), worker_ids=_list_workers(job))
+    if starts:
+        update_result(result, started_at=starts[0], last_attempted_at=starts[-1])
+    if job.ended:
+        update_result(result, finished_at=_to_project_time(job.changed_at))
     if job.result is not None:
         update_result(result, _return_value=json.loads(job.result))
     return result
