@@ -279,7 +279,7 @@ class App:
 
     def _add_handler(self, job: JobFunction[..., Any, Any], execution: dict[str, Any], attempts: int | None) -> None:
         self.worker.handles(job.kind, **execution)(job.handler)
-        self.worker._declare_attempts(job.kind, attempts)  # noqa: SLF001
+        self.worker._handlers[job.kind].max_attempts = attempts  # noqa: SLF001
         if "concurrency" not in execution:
             self.worker._limit_advice[job.kind] = LIMIT_ADVICE  # noqa: SLF001
 

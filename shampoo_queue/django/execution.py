@@ -96,7 +96,7 @@ def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: 
     queue_names = queue_names or sorted(backend.queues or {DEFAULT_QUEUE, *list_queue_names(backend.alias)})
     for name in queue_names:
         app.worker.handles(backend.kind(name), **options)(run_task)
-        app.worker._vary(backend.kind(name), _Policies(backend.config).choose)  # noqa: SLF001
+        app.worker._handlers[backend.kind(name)].choose_policy = _Policies(backend.config).choose  # noqa: SLF001
     for task in list_tasks(backend.alias):
         if task.queue_name in queue_names:
             check_decorators(task)

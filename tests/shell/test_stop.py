@@ -260,7 +260,7 @@ def run_program_after_a_command(_job: Job) -> None:
 def test_handler_whose_command_has_ended_is_killed_at_once(harness: Harness) -> None:
     worker = Worker()
     worker.handles("k", runs_in="process", concurrency=1)(run_program_after_a_command)
-    worker._allow_time_to_stop("k", LONG_WAIT_SECONDS)
+    worker._handlers["k"].stop_seconds = LONG_WAIT_SECONDS
     harness.create()
     with harness.run(worker):
         await_start()
