@@ -24,8 +24,8 @@ from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import advise_on_option, explain_missing
-from shampoo_queue.contract.option_types import Duration, to_seconds
-from shampoo_queue.operations.calls.arguments import encode_job_options, is_number
+from shampoo_queue.contract.option_types import Duration
+from shampoo_queue.operations.calls.arguments import encode_job_options
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHook
 from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.worker import Stats, Worker
@@ -158,10 +158,7 @@ class App:
         outbox: Any = None,
         isolate_tests: bool = True,
     ) -> None:
-        wait_seconds = to_seconds(unknown_argument_seconds)
-        if not (is_number(wait_seconds) and wait_seconds >= 0):
-            raise ConfigurationError("unknown_argument_seconds must be a number of seconds, at least 0")
-        self._policy = UnknownArgumentPolicy(wait_seconds)
+        self._policy = UnknownArgumentPolicy.parse("unknown_argument_seconds", unknown_argument_seconds)
         self._defaults = {} if defaults is None else _parse_defaults(defaults)
         self.jobs: dict[str, JobFunction[..., Any, Any]] = {}
         self._definitions: dict[str, Definition] = {}

@@ -4,7 +4,9 @@ from dataclasses import dataclass
 
 from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError
-from shampoo_queue.contract.errors import ShampooError
+from shampoo_queue.contract.errors import ConfigurationError, ShampooError
+from shampoo_queue.contract.option_types import Duration, to_seconds
+from shampoo_queue.operations.calls.arguments import is_number
 from shampoo_queue.worker import Defer, Fail
 
 DEFAULT_WAIT_SECONDS = 3600.0
@@ -21,7 +23,15 @@ class UnknownArgumentPolicy:
     """Defers a job with an unknown argument for `wait_seconds` from when a worker first saw it, and then fails it."""
 
     wait_seconds: float
-    option: str = "unknown_argument_seconds"  # the setting of `wait_seconds`, for messages
+    option: str  # the setting of `wait_seconds`, for messages
+
+    @classmethod
+    def parse(cls, option: str, wait: Duration) -> UnknownArgumentPolicy:
+        """Convert the value of a setting. Raises `ConfigurationError`."""
+        wait_seconds = to_seconds(wait)
+        if not (is_number(wait_seconds) and wait_seconds >= 0):
+            raise ConfigurationError(f"{option} must be a number of seconds, at least 0")
+        return cls(wait_seconds, option)
 
     def decide(self, client: Client, job_id: str, problem: str) -> Defer | Fail:
         """Return the exception that ends this claim."""

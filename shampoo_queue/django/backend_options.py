@@ -4,14 +4,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS
+from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
 from shampoo_queue.client.connection import check_retry_seconds
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import advise_on_option
-from shampoo_queue.contract.option_types import to_seconds
 from shampoo_queue.django.policies import HANDLER_OPTIONS, JOB_OPTIONS, check_task_options, get_task_options, pick
-from shampoo_queue.operations.calls.arguments import is_number
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, check_handler_options
 
 CONNECTION_OPTIONS = ("url", "token", "profile", "principal", "project", "durability")
@@ -39,7 +37,7 @@ class Options:
         enqueue_on_commit: Whether a task waits for the transactions in which it is enqueued.
         isolate_tests: Whether the tasks of tests go to a private queue.
         setup: The dotted path of a function that receives a worker's `App`.
-        unknown_task_seconds: How long a task that a worker does not know waits for a newer worker.
+        unknown_tasks: How long a task that a worker does not know waits for a newer worker.
         handler: The options of `Worker.handles` that all tasks of a queue share.
         task_defaults: The defaults of `task_options`.
     """
@@ -48,7 +46,7 @@ class Options:
     enqueue_on_commit: bool
     isolate_tests: bool
     setup: str | None
-    unknown_task_seconds: float
+    unknown_tasks: UnknownArgumentPolicy
     handler: dict[str, Any]
     task_defaults: dict[str, Any]
 
@@ -84,14 +82,13 @@ class Options:
         setup = given.get("setup")
         if not (setup is None or (isinstance(setup, str) and "." in setup)):
             raise ConfigurationError("setup must be the dotted path of a function, such as 'mysite.workers.set_up'")
-        wait_seconds = to_seconds(given.get("unknown_task_seconds", DEFAULT_WAIT_SECONDS))
-        if not (is_number(wait_seconds) and wait_seconds >= 0):
-            raise ConfigurationError("unknown_task_seconds must be a number of seconds, at least 0")
+        wait = given.get("unknown_task_seconds", DEFAULT_WAIT_SECONDS)
+        unknown_tasks = UnknownArgumentPolicy.parse("unknown_task_seconds", wait)
         task_defaults = pick(given, TASK_DEFAULTS)
         check_task_options(task_defaults)
         handler = pick(given, QUEUE_OPTIONS)
         _check_handler(handler)
-        return cls(connection, enqueue_on_commit, isolate_tests, setup, wait_seconds, handler, task_defaults)
+        return cls(connection, enqueue_on_commit, isolate_tests, setup, unknown_tasks, handler, task_defaults)
 
 
 def _read_flag(options: Mapping[str, Any], name: str) -> bool:

@@ -21,7 +21,6 @@ from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
 from shampoo_queue.app import App
-from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.app.transactions import sweeping
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment
 from shampoo_queue.contract import AttemptError
@@ -188,8 +187,7 @@ def run_task(job: Job) -> Result:
     except Unavailable, RequestRejected:
         raise Defer("could not read the job", delay_seconds=UNAVAILABLE_DELAY_SECONDS) from None
     except UndeclaredTask as error:
-        policy = UnknownArgumentPolicy(backend.config.unknown_task_seconds, "unknown_task_seconds")
-        raise policy.decide(backend.client, job.job_id, str(error)) from None
+        raise backend.config.unknown_tasks.decide(backend.client, job.job_id, str(error)) from None
     except UnknownTask as error:
         raise Fail(str(error), error=AttemptError(class_path(UnknownTask), str(error))) from None
     api = api_of(result.task)
