@@ -151,9 +151,7 @@ def to_aware(time: datetime) -> datetime:
     return time.astimezone()
 
 
-def _to_project_time(time: datetime | str) -> datetime:
-    if isinstance(time, str):
-        time = datetime.fromisoformat(time)
+def _to_project_time(time: datetime) -> datetime:
     if not settings.USE_TZ:
         time = time.astimezone().replace(tzinfo=None)
     return time
