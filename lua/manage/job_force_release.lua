@@ -6,20 +6,13 @@
 -- Cost:      O(log N), and one step of cascade.lua
 -- Retry:     returns the first result
 local Cascade = require('engine.lifecycle.cascade')
+local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
-local Records = require('engine.store.records')
 local Script = require('entry.script')
 local Transitions = require('engine.lifecycle.transitions')
 
-return Script.operator(Index.buffered(function(ctx, job_id, fence, reason)
-  if ctx.replay then
-    return { 'replayed' }
-  end
-  local job = Records.read(ctx, job_id)
-  if not job then
-    return nil, 'JOB_NOT_FOUND'
-  end
+local function release(ctx, job, fence, reason)
   if job.state ~= 'claimed' then
     return nil, 'JOB_NOT_CLAIMED'
   end
@@ -31,4 +24,6 @@ return Script.operator(Index.buffered(function(ctx, job_id, fence, reason)
   Idempotency.store(ctx, '')
   Cascade.step(ctx)
   return { 'written' }
-end))
+end
+
+return Script.operator(Index.buffered(Guards.job_action(release)))
