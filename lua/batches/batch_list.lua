@@ -21,20 +21,11 @@ local function projects_to_read(ctx, project)
   return ctx.has_wildcard and { '*' } or Auth.projects(ctx) or { '*' }
 end
 
--- Adds a listing's first entry after the cursor to the heap, if there is one.
-local function push_next(heap, key, cursor)
-  local from = cursor == '' and '+inf' or '(' .. cursor
-  local batch_id, score = unpack(redis.call('ZRANGE', key, from, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES'))
-  if batch_id then
-    Heap.push(heap, { key = key, batch_id = batch_id, cursor = score, score = tonumber(score) })
-  end
-end
-
 return Script.query(function(ctx, cursor, count, encoded_filters)
   local filters = cjson.decode(encoded_filters)
   local heap = {}
   for _, project in ipairs(projects_to_read(ctx, filters.project)) do
-    push_next(heap, Batches.listing_key(ctx, filters.status or 'all', project), cursor)
+    Heap.push_next(heap, Batches.listing_key(ctx, filters.status or 'all', project), cursor)
   end
   local rows = {}
   for _ = 1, MAX_READ do
@@ -43,11 +34,11 @@ return Script.query(function(ctx, cursor, count, encoded_filters)
     end
     local entry = Heap.pop(heap)
     cursor = entry.cursor
-    local batch = Batches.get_visible(ctx, entry.batch_id)
+    local batch = Batches.get_visible(ctx, entry.id)
     if batch and (filters.name or batch.name) == batch.name then
       rows[#rows + 1] = { cursor, BatchViews.row(ctx, batch) }
     end
-    push_next(heap, entry.key, cursor)
+    Heap.push_next(heap, entry.key, cursor)
   end
   return { ctx.now_text, heap[1] and cursor or '', rows }
 end)

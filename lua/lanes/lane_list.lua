@@ -69,14 +69,6 @@ local function build_placeholders(ctx, names)
   return Heap.build(placeholders)
 end
 
-local function push_next(heap, index, below)
-  local lane_id, seq =
-    unpack(call('ZRANGE', index, '(' .. below, '0', 'BYSCORE', 'REV', 'LIMIT', '0', '1', 'WITHSCORES'))
-  if lane_id then
-    Heap.push(heap, { score = tonumber(seq), seq = seq, lane_id = lane_id, index = index })
-  end
-end
-
 local function read_row(ctx, lane_id)
   local values = call('HMGET', ctx.prefix .. 'lane:' .. lane_id, unpack(FIELDS))
   local row = { lane_id }
@@ -90,17 +82,16 @@ return Script.query(function(ctx, by_quorum, quorum_id, by_project, project, by_
   local scope, names = find_scopes(ctx, by_quorum ~= '' and quorum_id, by_project ~= '' and project)
   local states = by_state ~= '' and { state } or Lanes.STATES
   limit = math.min(limit, Limits.list_max)
-  below = below ~= '' and below or '+inf'
   local heap = build_placeholders(ctx, names)
   local rows = {}
   while heap[1] and #rows < limit do
     local top = Heap.pop(heap)
-    if top.lane_id then
-      rows[#rows + 1] = read_row(ctx, top.lane_id)
-      push_next(heap, top.index, top.seq)
+    if top.id then
+      rows[#rows + 1] = read_row(ctx, top.id)
+      Heap.push_next(heap, top.key, top.cursor)
     else
       for _, name in ipairs(states) do
-        push_next(heap, Lanes.index_key(ctx, name, scope, top.name), below)
+        Heap.push_next(heap, Lanes.index_key(ctx, name, scope, top.name), below or '')
       end
     end
   end

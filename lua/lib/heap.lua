@@ -36,6 +36,16 @@ function Heap.push(heap, entry)
   heap[n] = entry
 end
 
+-- Pushes the member of a sorted set with the highest score below `cursor`, if there is one. The entry has the set's
+-- `key`, the member's `id`, and its score as the next `cursor`. So a heap can merge sorted sets.
+function Heap.push_next(heap, key, cursor)
+  local from = cursor == '' and '+inf' or '(' .. cursor
+  local id, score = unpack(redis.call('ZRANGE', key, from, '-inf', 'BYSCORE', 'REV', 'LIMIT', '0', '1', 'WITHSCORES'))
+  if id then
+    Heap.push(heap, { key = key, id = id, cursor = score, score = tonumber(score) })
+  end
+end
+
 function Heap.pop(heap)
   local top = heap[1]
   heap[1] = heap[#heap]
