@@ -70,12 +70,8 @@ local function build_placeholders(ctx, names)
 end
 
 local function read_row(ctx, lane_id)
-  local values = call('HMGET', ctx.prefix .. 'lane:' .. lane_id, unpack(FIELDS))
-  local row = { lane_id }
-  for n = 1, #FIELDS do
-    row[n + 1] = values[n] or ''
-  end
-  return values[1] and row or nil
+  local values = Lanes.read_fields(ctx, lane_id, FIELDS)
+  return values[1] ~= '' and { lane_id, unpack(values) } or nil
 end
 
 return Script.query(function(ctx, by_quorum, quorum_id, by_project, project, by_state, state, limit, below)

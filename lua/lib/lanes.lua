@@ -25,6 +25,15 @@ function Lanes.read(ctx, lane_id)
   return lane.state ~= '' and lane or nil
 end
 
+-- Returns the values of the named fields of a lane, with '' for those that are unset.
+function Lanes.read_fields(ctx, lane_id, fields)
+  local values = call('HMGET', ctx.prefix .. 'lane:' .. lane_id, unpack(fields))
+  for n = 1, #values do
+    values[n] = values[n] or ''
+  end
+  return values
+end
+
 -- Whether the caller sees every lane, as a conductor or through the wildcard grant. Any other caller needs a grant for
 -- a lane's project, and must be in the lane's quorum.
 function Lanes.sees_all(ctx)

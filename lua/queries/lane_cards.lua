@@ -24,14 +24,6 @@ local MAX_LANES = 25
 local MAX_JOBS = 10
 local MAX_ENTRIES = 4
 
-local function read_fields(lane)
-  local values = call('HMGET', lane.key, unpack(FIELDS))
-  for n = 1, #FIELDS do
-    values[n] = values[n] or ''
-  end
-  return values
-end
-
 local function read_output(ctx, job, bytes)
   local output = ''
   local next_entry = Logs.entries(Logs.key(ctx, job.id), nil, true)
@@ -61,9 +53,9 @@ local function read_card(ctx, lane_id, bytes)
   if not lane then
     return {}
   end
-  local fields = read_fields(lane)
+  local fields = Lanes.read_fields(ctx, lane_id, FIELDS)
   local dependency = fields[1] ~= '' and Lanes.read_visible(ctx, fields[1])
-  local dependency_fields = dependency and read_fields(dependency) or {}
+  local dependency_fields = dependency and Lanes.read_fields(ctx, dependency.id, FIELDS) or {}
   -- A conductor sees every lane, but notes and jobs only within its grants.
   if not Auth.covers(ctx, lane.project) then
     return { fields, dependency_fields, 0, '', {} }

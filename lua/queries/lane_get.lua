@@ -23,10 +23,7 @@ return Script.query(function(ctx, lane_id, job_id, notes_after, ...)
   if not lane then
     return nil, 'UNKNOWN_LANE'
   end
-  local values = redis.call('HMGET', ctx.prefix .. 'lane:' .. lane_id, ...)
-  for n = 1, #values do
-    values[n] = values[n] or ''
-  end
+  local values = Lanes.read_fields(ctx, lane_id, { ... })
   -- Return notes only if the caller has a grant for the lane's project, as with payloads. This also applies to a
   -- conductor, which needs no grant to see the lane itself.
   if notes_after == '' or not Auth.covers(ctx, lane.project) then
