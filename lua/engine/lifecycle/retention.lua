@@ -410,7 +410,7 @@ local function trim_history(ctx, profile)
   local event = too_old > 0 and History.get(ctx, kept_by_count)
   local first_kept = kept_by_count
   if event and event.at <= too_old then
-    first_kept = History.search(ctx, too_old + 1, kept_by_count, min(newest, kept_by_count + EVENTS_BY_AGE))
+    first_kept = History.search(ctx.history_key, too_old + 1, kept_by_count, min(newest, kept_by_count + EVENTS_BY_AGE))
   end
   if first_kept <= oldest then
     return 0
