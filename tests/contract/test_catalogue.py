@@ -9,7 +9,7 @@ import pytest
 from jsonschema import Draft202012Validator  # type: ignore[import-untyped]
 
 from shampoo_queue import AsyncClient, Client, contract
-from shampoo_queue.contract import TOOLS, argument_schema, result_schema, validate_arguments
+from shampoo_queue.contract import BY_NAME, TOOLS, argument_schema, result_schema, validate_arguments
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from shampoo_queue.contract.tools import EXTENSIONS
 from tests.contract.argument_cases import REQUIRED, TABLE
@@ -73,14 +73,14 @@ def test_examples_match_the_specification(tool: contract.Tool) -> None:
 @each_tool
 def test_examples_are_valid(tool: contract.Tool) -> None:
     assert validate_arguments(tool, tool.example).provided() == tool.example
-    assert schema_errors(argument_schema(tool.name), dict(tool.example)) == []
-    assert schema_errors(result_schema(tool.name), dict(tool.example_result)) == []
+    assert schema_errors(argument_schema(tool), dict(tool.example)) == []
+    assert schema_errors(result_schema(tool), dict(tool.example_result)) == []
     assert tool.result.model_validate(tool.example_result).model_dump().items() >= tool.example_result.items()
 
 
 @each_tool
 def test_argument_schema_accepts_every_valid_value(tool: contract.Tool) -> None:
-    schema = argument_schema(tool.name)
+    schema = argument_schema(tool)
     for name, text in TABLE[tool.name].items():
         for value in (*text.good(), *([] if name in REQUIRED[tool.name] else [None])):
             assert schema_errors(schema, REQUIRED[tool.name] | {name: value}) == []
@@ -88,7 +88,7 @@ def test_argument_schema_accepts_every_valid_value(tool: contract.Tool) -> None:
 
 @each_tool
 def test_argument_schema_rejects_missing_extra_and_mistyped_fields(tool: contract.Tool) -> None:
-    schema = argument_schema(tool.name)
+    schema = argument_schema(tool)
     assert set(schema.get("required", ())) == set(tool.required)
     assert list(schema["properties"]) == list(tool.arguments.model_fields)
     assert schema_errors(schema, {**REQUIRED[tool.name], "more": 1}) != []
@@ -103,7 +103,7 @@ def test_argument_schema_rejects_missing_extra_and_mistyped_fields(tool: contrac
 
 @each_tool
 def test_result_schema_rejects_missing_extra_and_mistyped_fields(tool: contract.Tool) -> None:
-    schema, result = result_schema(tool.name), dict(tool.example_result)
+    schema, result = result_schema(tool), dict(tool.example_result)
     assert schema_errors(schema, result | {"more": 1}) != []
     for key, value in result.items():
         assert schema_errors(schema, {name: other for name, other in result.items() if name != key}) != []
@@ -113,7 +113,7 @@ def test_result_schema_rejects_missing_extra_and_mistyped_fields(tool: contract.
 
 
 def test_schemas_of_empty_claim_and_idempotent_completion() -> None:
-    claim, completion = result_schema("job_claim"), result_schema("job_complete")
+    claim, completion = result_schema(BY_NAME["job_claim"]), result_schema(BY_NAME["job_complete"])
     assert schema_errors(claim, {"claimed": False}) == []
     assert schema_errors(claim, {"claimed": True}) != []
     assert schema_errors(claim, {"claimed": False, "job_id": ""}) != []
@@ -127,7 +127,7 @@ def test_real_results_match_their_schemas(queue: Queue, clock: Clock) -> None:
 
     def call(tool: str, **arguments: Any) -> dict[str, Any]:
         result = conductor.call(tool, arguments)
-        assert schema_errors(result_schema(tool), dict(result)) == []
+        assert schema_errors(result_schema(BY_NAME[tool]), dict(result)) == []
         assert json.loads(json.dumps(result)) == result
         called.add(tool)
         return result

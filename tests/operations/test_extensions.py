@@ -29,7 +29,7 @@ def call(queue: Queue, client_id: str, tool: str, arguments: Any = None, **optio
     return queue.shampoo.execute(call_tool(Caller(client_id), tool, arguments, **options))
 
 
-def closed_schema(tool: contract.Tool | str) -> dict[str, Any]:
+def closed_schema(tool: contract.Tool) -> dict[str, Any]:
     """Return a result schema that also rejects undocumented fields."""
     schema = copy.deepcopy(result_schema(tool))
     for record in (schema, *schema.get("$defs", {}).values()):
@@ -194,7 +194,7 @@ def test_executor_needs_only_arguments(queue: Queue, clock: Clock) -> None:
     info = agent.call("job_get", job | {"wait_seconds": 0.01})
     assert (info["lane"]["branch"], info["errors"][0]["type"]) == ("fix", "Busy")
     assert info["progress"] == {"fraction": 0.5, "message": "half"}
-    jsonschema.validate(info, closed_schema("job_get"))
+    jsonschema.validate(info, closed_schema(contract.BY_NAME["job_get"]))
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(boss.call, "job_get", job | {"wait_seconds": 30})
         agent.call("job_finish", job | {"outcome": "completed", "fence": info["fence"], "result": {"ok": True}})
@@ -211,7 +211,7 @@ def test_every_write_is_applied_once_per_request_id(queue: Queue, clock: Clock) 
         assert again == first and again.meta.replayed and queue.events() == events
         with pytest.raises(errors.RequestIdReused):
             boss.call("job_claim", request_id=tool)
-        jsonschema.validate(first, closed_schema(tool))
+        jsonschema.validate(first, closed_schema(contract.BY_NAME[tool]))
         tested.add(tool)
         return first
 
@@ -242,7 +242,7 @@ def test_only_a_live_lease_opens_a_lane_to_a_non_participant(queue: Queue, clock
     job_id = boss.enqueue(kind="last", lane_id=lane_id).job_id
     agent.job_claim(kind="last", lease_seconds=1)
     lane = agent.call("lane_get", {"lane_id": lane_id})
-    jsonschema.validate(lane, closed_schema("lane_get"))
+    jsonschema.validate(lane, closed_schema(contract.BY_NAME["lane_get"]))
     assert (lane["repo"], lane["jobs"]["queued"], lane["jobs"]["claimed"]) == ("r", 100, 1)
     assert clients["all"].job(job_id).lane is None
     assert not any(queue.principal("foreign", "b", conductor=True).lane(lane_id).jobs.values())

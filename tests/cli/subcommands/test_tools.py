@@ -62,8 +62,8 @@ def test_tools_json_includes_schemas(cli: Cli) -> None:
     data = cli.done("tools", "--json")["tools"]
     assert [tool["name"] for tool in data] == [tool.name for tool in contract.ALL_TOOLS]
     for tool in data:
-        assert tool["arguments"] == contract.argument_schema(tool["name"])
-        assert tool["result"] == contract.result_schema(tool["name"])
+        assert tool["arguments"] == contract.argument_schema(contract.BY_NAME[tool["name"]])
+        assert tool["result"] == contract.result_schema(contract.BY_NAME[tool["name"]])
         assert cli.done("--json", "tools", tool["name"]) == cli.done("tools", tool["name"]) == tool
 
 

@@ -38,7 +38,7 @@ def test_each_tool_is_fully_described(anonymous: Browser, tool: contract.Tool) -
     text = get_section(anonymous.get("/tools").text, tool.name)
     for expected in (tool.access, tool.summary, tool.boundaries, tool.lifecycle, *tool.events, *tool.result_keys):
         assert expected.replace("`", "") in text
-    for name, schema in contract.argument_schema(tool.name)["properties"].items():
+    for name, schema in contract.argument_schema(tool)["properties"].items():
         assert name in text
         for value in re.findall(r'"(?:maxLength|maximum)": (\d+)', json.dumps(schema)):
             assert f"{int(value):,}" in text, f"{name} has a limit"
