@@ -1,6 +1,5 @@
 """The public contract: tools, arguments, results, limits, errors and events. Nothing here touches Redis."""
 
-from shampoo_queue.contract.arguments import Arguments as Arguments
 from shampoo_queue.contract.events import EVENT_FIELDS as EVENT_FIELDS
 from shampoo_queue.contract.events import FIELDS_BY_EVENT as FIELDS_BY_EVENT
 from shampoo_queue.contract.limits import LIMITS as LIMITS
@@ -33,7 +32,6 @@ from shampoo_queue.contract.results import Meta as Meta
 from shampoo_queue.contract.results import Progress as Progress
 from shampoo_queue.contract.results import ToolReply as ToolReply
 from shampoo_queue.contract.results import ToolResult as ToolResult
-from shampoo_queue.contract.states import JOB_STATES as JOB_STATES
 from shampoo_queue.contract.states import LANE_STATES as LANE_STATES
 from shampoo_queue.contract.states import LANE_TRANSITIONS as LANE_TRANSITIONS
 from shampoo_queue.contract.tools import ALL_TOOLS as ALL_TOOLS
