@@ -65,6 +65,19 @@ def scan_indexes(scanner: Scanner) -> bool:
     return True
 
 
+def scan_batches(scanner: Scanner) -> bool:
+    """Compare the total and status of a page of batches with their sets of jobs.
+
+    This stage must follow that of the indexes. Otherwise a repair could end a batch whose lost entries for pending jobs
+    are yet to be restored.
+    """
+    state = scanner.state
+    if not state.member_cursors:
+        state.member_cursors = {key("batches", "all", "*"): "0"}
+    scanner.check_indexes(IndexCheck(("batch_counts", batch_id)) for _, batch_id in scanner.next_members())
+    return bool(state.member_cursors)
+
+
 def _key_checks(family: str, *parts: str) -> Iterator[IndexCheck]:
     if parts and family in FAMILIES:
         yield IndexCheck(("record", family, *parts), Entity(family, *parts).key)

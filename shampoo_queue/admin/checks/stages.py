@@ -4,7 +4,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from shampoo_queue.admin.checks import (
-    check_batches,
     check_counters,
     check_cycles,
     check_history,
@@ -31,7 +30,7 @@ _STAGES: dict[str, Callable[[Scanner], bool]] = {
     "absent": check_records.scan_absent_records,
     "holders": check_records.check_paused_holders,
     "indexes": check_indexes.scan_indexes,
-    "batches": check_batches.check_counts,
+    "batches": check_indexes.scan_batches,
     "cycles": check_cycles.check_cycles,
     "counters": check_counters.read_counters,
     "recount": check_counters.recount,
