@@ -6,7 +6,6 @@ deleted during a scan, so whatever is absent is read in one snapshot with the ma
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from shampoo_queue.admin.checks import replay
 from shampoo_queue.admin.checks.reads import (
@@ -210,12 +209,7 @@ def _has_event(entity: Entity, last_event: str | None, state: ScanState) -> Read
     return bool(current != last_event)
 
 
-class _Lookup(NamedTuple):
-    event: StoredEvent | None
-    is_trimmed: bool
-
-
-def _find_event(entity: Entity, number: int) -> Reading[_Lookup]:
+def _find_event(entity: Entity, number: int) -> Reading[tuple[StoredEvent | None, bool]]:
     """Look up event ``number`` of this entity, and report whether it has been trimmed.
 
     Events of entities other than jobs are also copied to the journal, so look there if the history was trimmed.
@@ -224,7 +218,8 @@ def _find_event(entity: Entity, number: int) -> Reading[_Lookup]:
     if entity.family != "job" and number < first_number(oldest):
         entries, oldest_copy = yield [event_read(number, "journal"), OLDEST_IN_JOURNAL]
         oldest = oldest_copy or oldest
-    return _Lookup(entity.parse_event(entries), is_trimmed=0 < number < first_number(oldest))
+    is_trimmed = 0 < number < first_number(oldest)
+    return entity.parse_event(entries), is_trimmed
 
 
 def _read_if_current(entity: Entity, number: int) -> Reading[_Snapshot]:
