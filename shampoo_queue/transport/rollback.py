@@ -24,8 +24,8 @@ log = SafeLogger("shampoo_queue")
 RoundTrip = Callable[[list[tuple[str, ...]]], Awaitable[list[Any]]]
 
 _lock = threading.RLock()
-if hasattr(os, "register_at_fork"):  # a child must not inherit the lock while another thread holds it
-    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
+# A child must not inherit the lock while another thread holds it.
+os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
 
 
 @dataclass(frozen=True, slots=True)
