@@ -128,19 +128,38 @@ class Git:
         return self.call(*arguments, stdin=stdin, statuses=(0,)).stdout.removesuffix("\n")
 
     def call(
-        self, *arguments: str, stdin: str = "", statuses: tuple[int, ...] = (0, 1)
+        self,
+        *arguments: str,
+        stdin: str = "",
+        statuses: tuple[int, ...] = (0, 1),
+        output: int | IO[bytes] = subprocess.PIPE,
+        settings: Mapping[str, str] | None = None,
     ) -> subprocess.CompletedProcess[str]:
         """Run a command whose exit status is part of its result. Raises `GitError` unless that is in ``statuses``.
 
         Bytes that are not UTF-8 are replaced in the output, which is not masked.
         """
-        status, stdout, stderr = self._call(arguments, stdin, statuses)
+        name = arguments[0]
+        settings = {**SETTINGS, **(settings or {})}
+        command = ["git"]
+        for key, value in settings.items():
+            command += ["-c", f"{key}={value}"]
+        try:
+            status, stdout, stderr = self._execute([*command, *arguments], stdin, output)
+        except subprocess.TimeoutExpired:
+            raise GitError(f"git {name} did not finish within {self._timeout_seconds:g} seconds") from None
+        except OSError as error:
+            raise GitError(f"could not run git, which must be installed and on PATH: {error}") from None
+        if status not in statuses:
+            # Mask credentials before truncating the text, because a truncated URL might no longer be recognized.
+            reason = mask_credentials(stderr.strip() or stdout.strip())
+            raise GitError(f"git {name} failed with status {status}: {reason[-MAX_ERROR_CHARS:]}")
         return subprocess.CompletedProcess(arguments, status, stdout, stderr)
 
     def read_start(self, *arguments: str, max_bytes: int) -> str:
         """Like `run`, but return only the start of an output that may not fit in memory."""
         with tempfile.TemporaryFile() as output:
-            self._call(arguments, output=output)
+            self.call(*arguments, statuses=(0,), output=output)
             output.seek(0)
             return output.read(max_bytes).decode(errors="replace").removesuffix("\n")
 
@@ -150,7 +169,7 @@ class Git:
         Bytes that are not UTF-8 become surrogates, so that a file's name can be passed back in ``stdin``.
         """
         with tempfile.TemporaryFile() as output:
-            self._call(arguments, stdin, statuses, output)
+            self.call(*arguments, stdin=stdin, statuses=statuses, output=output)
             output.seek(0)
             rest = b""
             while chunk := output.read(CHUNK_BYTES):
@@ -161,7 +180,7 @@ class Git:
         """Push to a repository, as `check_repo` returns it."""
         # The user's signed pushes and push options are meant for a server. A local repository rejects both.
         settings = {"push.gpgSign": "false", "push.pushOption": ""} if os.path.isabs(repo) else {}
-        self._call(("push", "--quiet", *options, "--", repo, *refspecs), settings=settings)
+        self.call("push", "--quiet", *options, "--", repo, *refspecs, statuses=(0,), settings=settings)
 
     def configure(self, settings: Mapping[str, str]) -> None:
         """Add settings to the repository's configuration. `git config` would take one process for each."""
@@ -178,31 +197,6 @@ class Git:
         if paths:
             names = "".join(path.rstrip("/") + "\0" for path in paths)
             self.run("update-index", "--force-remove", "-z", "--stdin", stdin=names)
-
-    def _call(
-        self,
-        arguments: tuple[str, ...],
-        stdin: str = "",
-        statuses: tuple[int, ...] = (0,),
-        output: int | IO[bytes] = subprocess.PIPE,
-        settings: Mapping[str, str] | None = None,
-    ) -> tuple[int, str, str]:
-        name = arguments[0]
-        settings = {**SETTINGS, **(settings or {})}
-        command = ["git"]
-        for key, value in settings.items():
-            command += ["-c", f"{key}={value}"]
-        try:
-            status, stdout, stderr = self._execute([*command, *arguments], stdin, output)
-        except subprocess.TimeoutExpired:
-            raise GitError(f"git {name} did not finish within {self._timeout_seconds:g} seconds") from None
-        except OSError as error:
-            raise GitError(f"could not run git, which must be installed and on PATH: {error}") from None
-        if status not in statuses:
-            # Mask credentials before truncating the text, because a truncated URL might no longer be recognized.
-            reason = mask_credentials(stderr.strip() or stdout.strip())
-            raise GitError(f"git {name} failed with status {status}: {reason[-MAX_ERROR_CHARS:]}")
-        return status, stdout, stderr
 
     def version(self) -> tuple[int, ...]:
         """Return Git's major and minor version, such as ``(2, 39)``."""
