@@ -15,7 +15,7 @@ from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.shell import cleanup, drafts, uncommitted
 from shampoo_queue.shell.ignored import IgnoreRules, NewFiles
 from shampoo_queue.shell.leftovers import commit_leftovers
-from shampoo_queue.util.git import CHECKOUT_SETTINGS, Git, GitError, is_commit_id, without_location
+from shampoo_queue.util.git import CHECKOUT_SETTINGS, Git, GitError, is_commit_id, parse_refs, without_location
 from shampoo_queue.util.reading import Unreadable, read_bytes
 from shampoo_queue.worker.decisions.exceptions import Defer, Release
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
@@ -166,9 +166,7 @@ class Clone:
         names = [f"refs/heads/{self._lane.branch}", base, f"refs/heads/{base}", f"refs/tags/{base}"]
         names += [f"refs/remotes/{base}", f"refs/heads/{base.removeprefix('origin/')}"]
         ids = {base: base} if is_commit_id(base) else {}
-        for line in self._list_refs(names).splitlines():
-            object_id, _, name = line.partition("\t")
-            ids[name] = object_id
+        ids |= parse_refs(self._list_refs(names))
         for name in names:
             if name in ids:
                 return name, ids[name]

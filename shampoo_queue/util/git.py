@@ -246,6 +246,15 @@ def open_repository(repo: Path) -> Git:
     return git.with_variables({"GIT_DIR": "."}) if find_git_directory(repo) == repo else git
 
 
+def parse_refs(listing: str) -> dict[str, str]:
+    """Return the object IDs in a listing such as that of `git ls-remote`, by the names of their refs."""
+    refs = {}
+    for line in filter(None, listing.split("\n")):
+        object_id, name = line.split(maxsplit=1)
+        refs[name] = object_id
+    return refs
+
+
 def without_location(environment: Mapping[str, str]) -> dict[str, str]:
     """Return an environment in which Git uses the repository of its working directory."""
     return {name: value for name, value in environment.items() if name not in LOCATION_VARIABLES}
