@@ -39,11 +39,8 @@ def span(name: str, **fields: str) -> AbstractContextManager[Any]:
 @contextmanager
 def background() -> Iterator[None]:
     """Start no traces in this block, only children of existing ones. An idle worker's polls would each be a trace."""
-    token = _in_background.set(True)
-    try:
+    with _in_background.set(True):
         yield
-    finally:
-        _in_background.reset(token)
 
 
 def continue_trace(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextManager[Any]:
