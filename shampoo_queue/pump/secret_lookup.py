@@ -35,22 +35,15 @@ class FoundSecret:
     """The validated result of the lookup function. ``keys`` is empty if the function returned None."""
 
     keys: list[Key]
+    destination: Delivery | None = None  # if the function returned a `Destination`
 
     def address(self, delivery: Delivery) -> Delivery:
         """Return the request to send. Raises `BadPayload`."""
+        if self.destination:
+            return readdress(delivery, self.destination)
         if delivery.origin == NO_ORIGIN:
             raise BadPayload("uri is missing, and the secret lookup returned a secret instead of a Destination")
         return delivery
-
-
-@dataclass(frozen=True, repr=False)
-class FoundDestination(FoundSecret):
-    """The validated result of a lookup function that returned a `Destination`."""
-
-    destination: Delivery
-
-    def address(self, delivery: Delivery) -> Delivery:
-        return readdress(delivery, self.destination)
 
 
 class SecretLookup:
@@ -162,14 +155,14 @@ def _decode(value: object) -> FoundSecret | LookupFailed:
         return LookupFailed(f"returned an invalid {type(value).__name__} instead of {expected}")
 
 
-def _decode_destination(destination: Destination) -> FoundDestination | LookupFailed:
+def _decode_destination(destination: Destination) -> FoundSecret | LookupFailed:
     headers: object = destination.headers
     if isinstance(headers, Mapping):
         headers = {_evaluate(name): _evaluate(value) for name, value in headers.items()}
     try:
         # Turn None into "", which is rejected. `decode_keys` accepts None as "unsigned", but a secret is required here.
         keys = decode_keys("", destination.secret or "")
-        return FoundDestination(keys, parse_destination(_evaluate(destination.uri), headers))
+        return FoundSecret(keys, parse_destination(_evaluate(destination.uri), headers))
     except ConfigurationError:
         return LookupFailed("returned an invalid Destination: secret must be a base64 secret or a list of two")
     except BadPayload as problem:
