@@ -150,7 +150,7 @@ class Branch:
 
     Attributes:
         tip: Its newest commit.
-        base: The commit of the target that it was last brought up to date with; see `repository`.
+        base: The commit of the target that it was last brought up to date with; see `history`.
         conflict: The tip's message, if it is a merge that was committed with conflicts.
         markers: The files that still have the conflict markers of such a merge.
         is_empty: Whether the tip has the same files as the base.

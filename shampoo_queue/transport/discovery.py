@@ -6,7 +6,6 @@ from collections import Counter
 from typing import Any, NamedTuple
 
 import redis
-import redis.asyncio
 from redis.crc import key_slot
 from redis.exceptions import AuthenticationError, ClusterDownError, MovedError, RedisError, ResponseError
 
