@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import ConfigurationError, Shampoo
-from shampoo_queue.transport import executor, locator
+from shampoo_queue.transport import async_io, executor, locator, sync_io
 from tests.support.client_modes import ClientMode
 from tests.support.servers import HOST
 from tests.transport.helpers import StartServer, drop_connections, run_one_job, spin
@@ -54,7 +54,8 @@ def test_url_file_is_read_for_each_connection(
 @pytest.fixture
 def url_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("SHAMPOO_URL_FILE", str(tmp_path / "url"))
-    monkeypatch.setattr(executor, "CHECK_SECONDS", 60)  # a slow reply would also make a client read the file
+    for module in (executor, sync_io, async_io):
+        monkeypatch.setattr(module, "CHECK_SECONDS", 60)  # a slow reply would also make a client read the file
     return tmp_path / "url"
 
 
