@@ -250,10 +250,11 @@ def call_tool(
     """
     if not isinstance(name, str) or name not in BY_NAME:
         # Generate a request ID for the error if the caller gave none, as a call of a real tool would.
-        with caller.request_ids.reserve() as reservation:
-            if not isinstance(request_id, str):
-                request_id = reservation.request_id
-            raise UnknownTool(f"there is no tool {safe_name(name)}", request_id=request_id)
+        if not isinstance(request_id, str):
+            reservation = caller.request_ids.reserve()
+            reservation.release()
+            request_id = reservation.request_id
+        raise UnknownTool(f"there is no tool {safe_name(name)}", request_id=request_id)
     if arguments is None:
         arguments = {}
     if name in _SCRIPTS_BY_TOOL:

@@ -14,7 +14,7 @@ import os
 import re
 import secrets
 from dataclasses import dataclass, field
-from typing import Any, Self
+from typing import Any
 
 import orjson
 
@@ -42,8 +42,8 @@ class _Series:
 class Reservation:
     """A slot and the request ID of the call that uses it.
 
-    As a context manager it releases the slot once the call has a final result. Otherwise the slot is never reused,
-    because the next call would overwrite the record that a retry needs.
+    Release the slot only once the call has a final result. Otherwise the slot must never be reused, because the next
+    call would overwrite the record that a retry needs.
     """
 
     slot: str
@@ -60,13 +60,6 @@ class Reservation:
         """Make the slot available to another call."""
         if self.series:
             self.series.free_slots.append(self.slot)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, error_type: object, error: BaseException | None, traceback: object) -> None:
-        if error is None or is_final(error):
-            self.release()
 
 
 class RequestIds:

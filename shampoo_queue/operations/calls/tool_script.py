@@ -196,10 +196,11 @@ def _reserve_origin(caller: Caller, header: CallHeader) -> Reservation:
 
     That ID does so only if the library generated it. One that the caller chose may be used again after a day.
     """
-    with caller.request_ids.reserve() as reservation:
-        if is_generated(header.request_id):
-            return Reservation(header.slot, header.request_id, reserved_at=reservation.reserved_at)
-        return reservation
+    reservation = caller.request_ids.reserve()
+    reservation.release()
+    if is_generated(header.request_id):
+        return Reservation(header.slot, header.request_id, reserved_at=reservation.reserved_at)
+    return reservation
 
 
 def _note_if_untagged(error: Denied, job: Fields) -> None:
