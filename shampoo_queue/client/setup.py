@@ -6,10 +6,10 @@ data. Nothing is checked in advance there: the first call is rejected, and is se
 """
 
 import shlex
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import zip_longest
+from itertools import tee, zip_longest
 from typing import Any
 
 from shampoo_queue.client.environment import LOCAL_SCHEMES
@@ -172,9 +172,10 @@ class DefaultPrincipal:
             # end up behind the later jobs.
             with suppress(ShampooError):  # on failure, go on: each call of the pipeline then reports its own error
                 yield from _drive(find_grants(Caller(self.name)), self._send)
-        requests: list[Any] = []
         if isinstance(step, Stream):
-            replies = yield Stream(_copy_to(requests, step.calls))
+            calls, copies = tee(step.calls)
+            replies = yield Stream(calls)
+            requests: list[Any] = list(copies)
         else:
             requests = step
             replies = yield step
@@ -236,9 +237,3 @@ def _drive[T](operation: Operation[T], send: Callable[[Step], Operation[Any]]) -
             # Pass cancellations to the operation too, so that it can clean up.
             value = error
             resume = operation.throw
-
-
-def _copy_to(copies: list[ScriptCall], calls: Iterator[ScriptCall]) -> Iterator[ScriptCall]:
-    for call in calls:
-        copies.append(call)
-        yield call
