@@ -131,7 +131,7 @@ def claim_many(
     """
     check_integer("count", count, 0, MAX_CLAIMS)
     filters = leases.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
-    return _ClaimMany(_new_call(caller), count, filters).run()
+    return _claim_many(_new_call(caller), count, filters, [])
 
 
 @remote("batch.renew.v1", "job_renew", forward=False)
@@ -230,33 +230,27 @@ def _new_call(caller: Caller) -> BulkCall[Any]:
     return ScriptBulkCall(caller)
 
 
-class _ClaimMany[R: Request]:
-    """Claims until it has `count` jobs or none is left. After an error, `run` continues with the same requests."""
-
-    def __init__(self, call: BulkCall[R], count: int, filters: Fields) -> None:
-        self._call = call
-        self._count = count
-        self._filters = filters
-        self._requests: list[R] = []
-
-    def run(self) -> Operation[list[JobClaimResult]]:
-        claims: list[JobClaimResult] = []
-        cursor: str | None = ""
-        position = 0
-        while cursor is not None and len(claims) < self._count:
-            if position == len(self._requests):
-                size = min(self._count - len(claims), bulk_base.MAX_JOBS_PER_SCRIPT)
-                self._requests.append(self._call.claim_request(size, self._filters, cursor))
-            request = self._requests[position]
-            yield from self._call.transmit([request])
-            claims += request.claims
-            if request.error:
-                request.error.result = claims
-                request.error.resend = self.run
-                raise request.error
-            cursor = request.cursor
-            position += 1
-        return claims
+def _claim_many[R: Request](
+    call: BulkCall[R], count: int, filters: Fields, requests: list[R]
+) -> Operation[list[JobClaimResult]]:
+    """Claim until there are `count` jobs or none is left. A `resend` continues with the `requests` made so far."""
+    claims: list[JobClaimResult] = []
+    cursor: str | None = ""
+    position = 0
+    while cursor is not None and len(claims) < count:
+        if position == len(requests):
+            size = min(count - len(claims), bulk_base.MAX_JOBS_PER_SCRIPT)
+            requests.append(call.claim_request(size, filters, cursor))
+        request = requests[position]
+        yield from call.transmit([request])
+        claims += request.claims
+        if request.error:
+            request.error.result = claims
+            request.error.resend = partial(_claim_many, call, count, filters, requests)
+            raise request.error
+        cursor = request.cursor
+        position += 1
+    return claims
 
 
 class _FinishAndClaim[R: Request]:
