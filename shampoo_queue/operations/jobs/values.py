@@ -221,7 +221,7 @@ def send_text(
 
 
 def send(
-    scope: Scope, job_id: str, name: str, value: Any = None, *, on_commit: bool | None = None
+    caller: Caller, job_id: str, name: str, value: Any = None, *, on_commit: bool | None = None
 ) -> Operation[JobSendResult]:
     """Send a job a message of plain JSON, which `Job.receive` returns. A deferred job becomes due.
 
@@ -237,9 +237,7 @@ def send(
     """
     if on_commit is not False and is_in_transaction():
         raise TransactionIsOpen(SEND_IN_TRANSACTION)
-    if isinstance(scope, Operator):
-        return (yield from send_as_operator(scope, job_id, name, value, "0"))
-    return (yield from send_text(scope, job_id, name, encode_plain(value)))
+    return (yield from send_text(caller, job_id, name, encode_plain(value)))
 
 
 def send_as_operator(scope: Operator, job_id: str, name: str, value: Any, event: str) -> Operation[JobSendResult]:
