@@ -48,10 +48,12 @@ def is_number(value: Any) -> TypeGuard[float]:
     return is_integer(value) or (isinstance(value, float) and not math.isnan(value))
 
 
-def is_unicode(text: str) -> bool:
-    """Return whether a string can be encoded as UTF-8, which fails for lone surrogates."""
+def is_unicode(value: object) -> TypeGuard[str]:
+    """Return whether a value is a string that can be encoded as UTF-8, which fails for lone surrogates."""
+    if not isinstance(value, str):
+        return False
     try:
-        text.encode()
+        value.encode()
     except UnicodeEncodeError:
         return False
     return True
@@ -159,14 +161,14 @@ def check_fence(fence: Any) -> str:
 
 def check_holder(holder: Any) -> str:
     """Validate and return a holder name."""
-    if isinstance(holder, str) and len(holder) <= limit("project") and is_unicode(holder):
+    if is_unicode(holder) and len(holder) <= limit("project"):
         return holder
     raise InvalidArgument(f"holder must be text of at most {limit('project')} characters")
 
 
 def check_name(label: str, value: Any, empty: bool = False, max_length: int = limit("project")) -> str:
     """Validate and return a name such as a project, which is empty only if allowed. `label` is the argument's name."""
-    if not isinstance(value, str) or not is_unicode(value):
+    if not is_unicode(value):
         raise InvalidArgument(f"{label} must be text")
     if not value and not empty:
         raise InvalidArgument(f"{label} must not be empty")

@@ -100,7 +100,7 @@ class Caller:
         client_id = self.client_id
         if isinstance(client_id, TokenCredential):
             return str(client_id)
-        if not isinstance(client_id, str) or len(client_id) > limit("project") or not is_unicode(client_id):
+        if not is_unicode(client_id) or len(client_id) > limit("project"):
             raise Unauthenticated
         if client_id.startswith("\0"):  # Scripts would read it as a token.
             raise Unauthenticated

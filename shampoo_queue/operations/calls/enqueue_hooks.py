@@ -68,12 +68,8 @@ def _call(hook: EnqueueHook) -> dict[str, str]:
         raise InvalidArgument(f"{label} must return a dict of strings or None, not {type(returned).__name__}")
     fields = {name: value for name, value in returned.items() if value is not None}
     for name, value in fields.items():
-        if not (name and _is_text(name)):
+        if not (name and is_unicode(name)):
             raise InvalidArgument(f"{label} must return keys that are text and not empty")
-        if not _is_text(value):
+        if not is_unicode(value):
             raise InvalidArgument(f"{label} must return valid text for {safe_name(name)}: convert it, as with str()")
     return fields
-
-
-def _is_text(value: object) -> bool:
-    return isinstance(value, str) and is_unicode(value)

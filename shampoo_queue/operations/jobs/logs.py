@@ -37,7 +37,7 @@ def append_log(caller: Caller, claim: JobClaimResult, sequence: int, text: str) 
     """
     fence = check_fence(require_fence(claim))
     check_integer("sequence", sequence, 0, _MAX_SEQUENCE)
-    if not isinstance(text, str) or not is_unicode(text):
+    if not is_unicode(text):
         raise InvalidArgument("text must be a string without lone surrogates")
     if len(text.encode()) > limit("log_entry"):
         raise InvalidArgument(f"text is larger than {limit('log_entry'):,} UTF-8 bytes; split it into several entries")

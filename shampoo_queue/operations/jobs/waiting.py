@@ -251,5 +251,5 @@ def deadline_after(timeout: Any) -> float:
 
 
 def _check_waiter(waiter: Any) -> None:
-    if not isinstance(waiter, str) or not is_unicode(waiter):
+    if not is_unicode(waiter):
         raise InvalidArgument("waiter must be an ID from new_waiter()")

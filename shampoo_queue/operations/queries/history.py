@@ -174,7 +174,7 @@ def events_after(
     """
     if after is not None and not re.fullmatch(r"[0-9]{1,18}", str(after)):
         raise InvalidArgument("after must be an event ID")
-    if entity_id is not None and not (isinstance(entity_id, str) and entity_id and is_unicode(entity_id)):
+    if entity_id is not None and not (is_unicode(entity_id) and entity_id):
         raise InvalidArgument("entity_id must be a non-empty string")
     limit = clamp("limit", limit, _MAX_PAGE_SIZE if entity_id is None else sys.maxsize)
     start = str(after or "")

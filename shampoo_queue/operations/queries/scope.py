@@ -73,7 +73,7 @@ def check_filters(**filters: Any) -> dict[str, str]:
         # it selects untagged work.
         if value == "" and name != "project":
             raise InvalidArgument(f"{name} must not be empty; omit it to match everything")
-        if not isinstance(value, str) or not is_unicode(value) or len(value) > max_length:
+        if not is_unicode(value) or len(value) > max_length:
             raise InvalidArgument(f"{name} must be a string of at most {max_length} characters")
     return given | {name: encode_id(given[name]) for name in ("lane_id", "batch_id", "quorum_id") if name in given}
 
