@@ -160,11 +160,9 @@ class ToolScript[R: ToolReply]:
                 fields.update(age_ms=origin.age_ms, trace=trace)
             call = ScriptCall(self.script, header + self.encode(fields), request_id)
             reply = yield call
-            next_arguments = self.continuation(fields, reply)
-            while next_arguments:
+            while next_arguments := self.continuation(fields, reply):
                 call.arguments = header + next_arguments
                 reply = yield call
-                next_arguments = self.continuation(fields, reply)
         except OperationCancelled:
             if reservation:
                 yield from self.undo(caller, fields, reservation)
