@@ -17,16 +17,12 @@ from shampoo_queue.storage.codec import (
 from shampoo_queue.storage.protocol import Operation
 
 UNFINISHED_STATUSES = ("queued", "delayed", "retrying", "blocked", "claimed", "expired", "exhausted")
+COUNTED_STATUSES = UNFINISHED_STATUSES + FINISHED_STATES  # in the order of the scripts' replies
 
 # The most pages that `add_group_waits` reads per batch of projects, unless `thorough` is set. Each page has up to 500
 # groups.
 _MAX_GROUP_PAGES = 40
 _PROJECTS_PER_CALL = 1_000
-
-
-# Counts
-
-COUNTED_STATUSES = UNFINISHED_STATUSES + FINISHED_STATES  # in the order of the scripts' replies
 
 
 class QueueCounts(NamedTuple):
