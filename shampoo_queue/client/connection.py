@@ -325,7 +325,7 @@ def _is_remote(target: object) -> bool:
 def _login_name() -> str:
     try:
         return getpass.getuser()[: limit("project")] or "operator"
-    except KeyError, OSError, ImportError:  # Containers often run under a UID without a passwd entry.
+    except OSError:  # Containers often run under a UID without a passwd entry.
         return "operator"
 
 

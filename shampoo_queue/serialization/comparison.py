@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import datetime, time
 from decimal import Decimal
 from functools import lru_cache
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 from pydantic import BaseModel
@@ -39,7 +39,7 @@ def build_exact_test(hint: Any) -> Predicate:
         return lambda value: type(value) is float and math.isfinite(value)
     origin = get_origin(hint)
     members = get_args(hint)
-    if origin in (Union, UnionType) and len(members) == 2 and members[1] is NoneType:
+    if origin is Union and len(members) == 2 and members[1] is NoneType:
         is_exact = build_exact_test(members[0])
         return lambda value: value is None or is_exact(value)
     if origin is list and members:
@@ -101,7 +101,7 @@ def _list_alternatives(hint: Any) -> list[Any]:
     """Return the members of a union or of a list of annotations, without their `Annotated`."""
     if get_origin(hint) is Annotated:
         return _list_alternatives(get_args(hint)[0])
-    if get_origin(hint) in (Union, UnionType):
+    if get_origin(hint) is Union:
         hint = list(get_args(hint))
     if isinstance(hint, list):
         return [alternative for member in hint for alternative in _list_alternatives(member)]
