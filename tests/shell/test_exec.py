@@ -193,10 +193,10 @@ def test_invalid_command_line_claims_nothing(harness: Harness, arguments: str, m
 
 
 @pytest.mark.direct_only
-@pytest.mark.parametrize("ending", ["", "; echo done", " && echo ok; echo done"])
-def test_failure_in_a_pipe_decides_the_outcome(harness: Harness, ending: str) -> None:
+@pytest.mark.parametrize("command", ["PIPE", "PIPE; echo done", "PIPE && echo ok; echo done", 'echo "$(PIPE)"'])
+def test_failure_in_a_pipe_decides_the_outcome(harness: Harness, command: str) -> None:
     sound, retried, failed, deferred = (enqueue(harness, f"sys.exit({status})") for status in (0, 3, 65, 75))
-    burst(harness, "--exec", f"{PYTHON} | {{ read line || true; }}{ending}")
+    burst(harness, "--exec", command.replace("PIPE", f"{PYTHON} | {{ read line || true; }}"))
     outcomes = [harness.events(job_id)[2] for job_id in (sound, retried, failed, deferred)]
     assert outcomes == ["completed", "released", "failed", "deferred"]
     error = harness.job(retried).errors[0]
