@@ -8,6 +8,7 @@ Its handler answers in a file, because retention may delete a result before it i
 import tempfile
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -33,7 +34,8 @@ def add_probe_handlers(worker: Worker, name: str, lease_seconds: int) -> None:
 
 
 def _answer(job: Job) -> None:
-    with Path(job.payload, job.job_id).open("a") as file:
+    # A fault may lose a probe's outcome. It then runs again, after its check has deleted the folder.
+    with suppress(FileNotFoundError), Path(job.payload, job.job_id).open("a") as file:
         print(time.monotonic(), file=file)
 
 

@@ -13,7 +13,7 @@ from shampoo_queue import Client, Shampoo
 from shampoo_queue.worker import Worker
 from shampoo_queue.worker.state.machine import WorkerStateMachine
 from tests.soak.progress import BOUND_SECONDS, ProgressChecks, add_probe_handlers
-from tests.soak.workload import register_principals
+from tests.soak.workload import PROBE_PROJECT, register_principals
 
 
 @pytest.fixture
@@ -55,3 +55,9 @@ def test_late_start_is_caught(client: Client, monkeypatch: pytest.MonkeyPatch) -
 
     assert ["started only after" in problem for problem in checks.problems] == [True] * 4
     assert checks.longest_wait_seconds == 11
+
+
+def test_probe_that_runs_again_after_its_check_completes(client: Client, tmp_path: Path) -> None:
+    for kind in ("probe-tested-thread", "probe-tested-async"):
+        job = client.enqueue(kind=kind, project=PROBE_PROJECT, payload=str(tmp_path / "deleted"), max_attempts=1)
+        assert client.wait(job.job_id, timeout=30).status == "completed"
