@@ -30,7 +30,7 @@ def check_counts(batch: Batch, info: BatchInfo, now: int, *, is_settled: bool) -
         raise Violation(f"{batch} stays open, although the job that fills it has ended")
     if batch.closed_at > now:
         expected = "open"
-    elif info.pending:
+    elif info.pending or (batch.is_refilling and not is_settled):
         expected = "running"
     else:
         expected = batch.status(now)
