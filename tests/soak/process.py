@@ -5,6 +5,7 @@ stopped it sends ``done``. It exits on an unexpected exception, which the fleet 
 """
 
 import gc
+import importlib
 import os
 import threading
 from multiprocessing.connection import Connection
@@ -55,6 +56,9 @@ def run_rounds(pipe: Connection, workload: str, principal: str, log: Path, envir
     os.environ.update(environment)
     with log.open("ab") as file:
         os.dup2(file.fileno(), 2)
+    if workload == "serve":  # beside the running workloads, these imports could take a whole round
+        importlib.import_module("shampoo_queue.server.run")
+        importlib.import_module("shampoo_queue.server.mcp.endpoint")
     gc.freeze()  # collections need not visit the imported modules
     pipe.send("ready")
     while True:
