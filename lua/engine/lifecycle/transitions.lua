@@ -207,17 +207,15 @@ local function count_finish(ctx, queue, job, state, options)
   Metrics.add(queue, is_cancelled and 'cancelled' or state, ms)
 end
 
--- Returns the end of the delay with which a job was created, unless that has passed or the job has ever been claimed.
-local function find_first_due_at(ctx, job)
-  local due_at = not job.fence and Records.read_due_at(job)
-  return due_at and due_at > ctx.now and due_at
+-- Whether a job was created with a delay that has not ended yet, and has never been claimed.
+local function awaits_first_run(ctx, job)
+  return job.due_at and job.due_at > ctx.now and not job.fence
 end
 
 -- Moves an unfinished job to 'completed' or 'failed'. The job keeps the fields of its last claim. If it was still
 -- waiting for its first run, it keeps its `due_at`, so that a requeue does not start it early.
 function Transitions.finish(ctx, job, state, result_ref, options)
   local queue = Queues.get(ctx, job.project, job.kind)
-  local first_due_at = find_first_due_at(ctx, job)
   local event = record(ctx, FINISH_EVENTS[state], queue, job, job.attempts, options)
   call('HSET', job.key, 'state', state, 'last_event', event, 'changed_at', ctx.now_text)
   if result_ref ~= '' then
@@ -230,8 +228,8 @@ function Transitions.finish(ctx, job, state, result_ref, options)
   Index.remove(ctx, queue, job)
   Finished.add(ctx, queue, job, state, event, options.cancelled)
   count_finish(ctx, queue, job, state, options)
-  if first_due_at then
-    call('HSET', job.key, 'due_at', int(first_due_at))
+  if job.due_at and awaits_first_run(ctx, job) then
+    call('HSET', job.key, 'due_at', int(job.due_at))
   end
   if job.extended or job.batch_id then
     job.has_result = options.result or options.reason or result_ref ~= '' -- as in `Results.exists`
@@ -376,7 +374,7 @@ function Transitions.end_stop(ctx, job)
     return false
   end
   Stopping.remove(ctx, job.id)
-  local delays_retry = job.state == 'queued' and Records.read_due_at(job) == ends_at and ends_at > ctx.now
+  local delays_retry = job.due_at == ends_at and ends_at > ctx.now
   if job.state == 'failed' then
     OnJobEnd.stopped(ctx, job)
     Finished.release(ctx, job.id)
@@ -393,9 +391,8 @@ end
 -- the history, and may be nil.
 function Transitions.requeue(ctx, job, reason)
   local options = reason and { reason = reason } or NONE
-  local first_due_at = find_first_due_at(ctx, job)
-  if first_due_at then
-    options = { due_at = first_due_at, reason = reason }
+  if awaits_first_run(ctx, job) then
+    options = { due_at = job.due_at, reason = reason }
   end
   local stops_at = job.state == 'failed' and job.fence and Stopping.ends_at(ctx, job.id)
   if stops_at and stops_at > ctx.now then

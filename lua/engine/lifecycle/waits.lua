@@ -14,7 +14,6 @@ local Events = require('lib.events')
 local Inbox = require('engine.store.inbox')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
-local Records = require('engine.store.records')
 local Revival = require('engine.lifecycle.revival')
 local Stopping = require('engine.store.stopping')
 local Transitions = require('engine.lifecycle.transitions')
@@ -157,7 +156,7 @@ end
 
 -- Other delays stay: the creator's before the first claim, a retry's backoff, and the wait for a cancelled run to stop.
 local function is_deferred(ctx, job)
-  if not (job.state == 'queued' and job.fence and (Records.read_due_at(job) or 0) > ctx.now) then
+  if not (job.state == 'queued' and job.fence and job.due_at and job.due_at > ctx.now) then
     return false
   end
   local delayed = Queues.key(ctx, 'delayed', Queues.get(ctx, job.project, job.kind))

@@ -140,23 +140,25 @@ end
 -- Returns the fields that a state change needs; unset ones are falsy. Returns nil for a missing or unreadable job.
 function Records.read(ctx, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
-  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, batch_id, extended = unpack(
-    try_call(
-      'HMGET',
-      key,
-      'state',
-      'project',
-      'kind',
-      'last_event',
-      'bytes',
-      'owner',
-      'fence',
-      'lease_until',
-      'attempts',
-      'batch_id',
-      'extended'
+  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, due_at, batch_id, extended =
+    unpack(
+      try_call(
+        'HMGET',
+        key,
+        'state',
+        'project',
+        'kind',
+        'last_event',
+        'bytes',
+        'owner',
+        'fence',
+        'lease_until',
+        'attempts',
+        'due_at',
+        'batch_id',
+        'extended'
+      )
     )
-  )
   if not (state and project and kind) then
     return nil
   end
@@ -173,6 +175,9 @@ function Records.read(ctx, job_id)
     lease_until = lease_until,
     attempts = attempts,
   }
+  if due_at then
+    job.due_at = tonumber(due_at)
+  end
   if batch_id then
     job.batch_id = batch_id
   end
@@ -190,11 +195,6 @@ function Records.read_visible(ctx, job_id)
     redis.call('HMGET', ctx.profile_key, 'schema', 'offset')
   end
   return Auth.covers(ctx, job and job.project or '') and job or nil
-end
-
--- Returns a job's `due_at`, or nil. `read` leaves it out, because finishing a claimed job does not need it.
-function Records.read_due_at(job)
-  return tonumber(redis.call('HGET', job.key, 'due_at'))
 end
 
 function Records.has_live_lease(ctx, job)
