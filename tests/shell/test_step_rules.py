@@ -132,8 +132,8 @@ IN_BASH = [
     "a=1; (( a && 0 )) && echo no; (( a && (a + 1) ))",
     'echo a > file; echo "$(< file)"',
     "copy < <(dump; echo more)",
-    "dump | false; echo ${PIPESTATUS[@]}",
-    "dump | true && echo ${PIPESTATUS[@]}",
+    "dump | grep -q whole; echo ${PIPESTATUS[@]}",
+    "dump | copy && echo ${PIPESTATUS[@]}",
     r"echo $'a\' && b; c\'' && echo yes",
 ]
 
