@@ -87,8 +87,7 @@ local FIELDS = {
 local JOB_FIELDS = { 'state', 'project', 'kind', 'bytes', 'lane_id', 'has_dependents', 'log', 'batch_id', 'changed_at' }
 local SETTING_OF = { completed = 'keep_jobs', failed = 'keep_failed' }
 -- For each setting, the fraction of `maxmemory` above which its default normally drops to the minimum (see `has_room`).
--- The fraction is lower for completed jobs (`keep_jobs`), so that they are deleted before failed jobs.
-local ROOM = { keep_jobs = 0.5, keep_failed = Finished.RETRY_ROOM }
+local ROOM = { keep_jobs = Memory.SHARES.completed_jobs, keep_failed = Memory.SHARES.failed_jobs }
 local Retention = {}
 
 -- The indexes that share each state's limits, in the order in which they are emptied.

@@ -8,7 +8,6 @@ local Counters = require('engine.store.counters')
 local Limits = require('limits')
 local Memory = require('lib.memory')
 
-local NEARLY_FULL = 0.75
 -- An error's detail counts as a traceback if it is longer than this. The limit leaves room for 1 KiB of a webhook's
 -- response, escaped as JSON.
 local SHORT_DETAIL_BYTES = 1536
@@ -64,7 +63,7 @@ function Failures.add(ctx, queue, job, encoded)
   if is_traceback(detail) then
     remove_tracebacks(entries)
   end
-  if #detail > #NOT_STORED and Memory.is_above(ctx, NEARLY_FULL) then
+  if #detail > #NOT_STORED and Memory.is_above(ctx, Memory.SHARES.tracebacks) then
     encoded = before .. NOT_STORED .. after
   end
 

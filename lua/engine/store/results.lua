@@ -3,18 +3,17 @@ local Counters = require('engine.store.counters')
 local Limits = require('limits')
 local Memory = require('lib.memory')
 
-local MAX_MEMORY_RATIO = 1.1
 local Results = {}
 
 function Results.key(ctx, job_id)
   return ctx.prefix .. 'result:' .. job_id
 end
 
--- Whether a result may be stored. A small result always fits. A large result is refused if Redis uses more than
--- MAX_MEMORY_RATIO times `maxmemory`. Jobs may finish even when Redis is full, so without this check Redis could grow
--- until the operating system kills it.
+-- Whether a result may be stored. A small result always fits. A large result is refused if Redis is well over its
+-- `maxmemory`. Jobs may finish even when Redis is full, so without this check Redis could grow until the operating
+-- system kills it.
 function Results.fits(ctx, result)
-  return #result <= Limits.error or not Memory.is_above(ctx, MAX_MEMORY_RATIO)
+  return #result <= Limits.error or not Memory.is_above(ctx, Memory.SHARES.large_results)
 end
 
 -- Stores a result, and adds its size to the job's size. Returns the added bytes as text, to record in the job's event.
