@@ -36,6 +36,7 @@ end
 local function start_anew(ctx, job)
   Values.drop(ctx, job)
   redis.call('HSET', job.key, 'extended', '1', 'start', Events.newest(ctx))
+  redis.call('HDEL', job.key, 'batches')
 end
 
 local function report_retry(ctx)

@@ -55,6 +55,8 @@
 --   progress              `<fence> <fraction> <message>`, the latest progress report. Absent until the first
 --   renewal               `<fence> <length in ms>` of the lease's latest renewal. Absent until the first. Like
 --                         `progress`, it is never deleted, but is ignored once the job has another fence
+--   batches               the IDs of the newest batches that it has created, newest first, each followed by a space. A
+--                         retry from the start deletes it
 --   log                   'whole', or 'trimmed' once some of the job's output was deleted. Absent if none was stored
 --   attempt_log           a line of JSON per earlier attempt (see attempts.lua). Absent until an attempt is followed by
 --                         a release, a requeue or a takeover
