@@ -105,7 +105,7 @@ def build_requests(
             "waiter": "w",
             "cursor": "1",
         },
-        "value.save.v1": {"claim": claim, "name": "n", "text": "1", "step": True, "inner_names": "[]"},
+        "value.save.v1": {"claim": claim, "name": "n", "text": "1", "step": True, "names": "[]"},
         "value.load.v1": {"claim": claim},
         "message.receive.v1": {"claim": claim, "name": "n", "timeout_seconds": 60},
         "message.send.v1": {"job_id": job_id, "name": "n", "text": "1", "last_event": None},

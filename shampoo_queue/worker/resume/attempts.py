@@ -1,0 +1,30 @@
+"""When a retry gets further than the runs before it, it becomes the job's first attempt."""
+
+from typing import Protocol
+
+from shampoo_queue.worker.resume.scopes import Scope, Scopes
+from shampoo_queue.worker.resume.values import RunValues
+
+
+class _Job(Protocol):
+    attempts: int
+
+
+class Attempts:
+    """Decides whether a step restarts a job's attempts, and keeps `Job.attempts` in line with the queue."""
+
+    def __init__(self, job: _Job) -> None:
+        self._job = job
+
+    def has_got_further(self, values: RunValues, scopes: Scopes, step: Scope) -> bool:
+        """Return whether this run is a retry that gets further by storing a step's result. Hold the run's lock.
+
+        A new name proves nothing until the run has passed the last stored step, because it may be a random one.
+        Nor does a step beside another, because the other may be the one that keeps failing.
+        """
+        has_caught_up = values.last_step is None or scopes.has_used(values.last_step)
+        return self._job.attempts > 1 and has_caught_up and scopes.is_alone(step)
+
+    def restart(self) -> None:
+        """Count this run as the first attempt, as the queue now does."""
+        self._job.attempts = 1
