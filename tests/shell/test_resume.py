@@ -79,15 +79,42 @@ def format_receive(harness: Harness) -> str:
     "ending",
     ["exit 0", *(pytest.param(each, marks=pytest.mark.integration) for each in ("exit 1", "exit 65", "kill $$"))],
 )
-def test_run_that_has_waited_is_deferred_whatever_its_status(harness: Harness, ending: str) -> None:
+def test_run_that_goes_on_without_its_answer_fails_without_a_retry(harness: Harness, ending: str) -> None:
+    job_id = enqueue(harness.conductor)
+    command = f'if [ "$({format_receive(harness)})" = true ]; then echo published; else echo discarded; {ending}; fi'
+    log = Cli(harness.queue).process(*WORK, command, env=harness.env).err
+    job = harness.job(job_id)
+    assert (job.status, job.attempts, [error.type for error in job.errors]) == ("failed", 1, ["CommandRefused"])
+    assert ("discarded" in job.errors[0].detail) == (ending != "exit 0")
+    assert "pass that status on" in str(job.reason)
+    assert log.count("pass that status on") == 1
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("second", ["answer=$(RECEIVE)", '[ "$(RECEIVE)" = true ] || exit 0', "RECEIVE || exit 75"])
+def test_one_answer_does_not_approve_a_second_question(harness: Harness, second: str) -> None:
+    job_id = enqueue(harness.conductor)
+    harness.conductor.send(job_id, "approval", True)
+    command = f"answer=$(RECEIVE); echo trailer >> published; {second}; echo feature >> published"
+    assert (
+        Cli(harness.queue).run(*WORK, command.replace("RECEIVE", format_receive(harness)), env=harness.env).status == 0
+    )
+    job = harness.job(job_id)
+    assert (job.status, job.attempts, Path("published").read_text()) == ("failed", 1, "trailer\n")
+    assert "give each question its own name" in str(job.reason)
+
+
+@pytest.mark.second_run
+def test_run_that_passes_on_status_75_waits_after_its_trap(harness: Harness) -> None:
     job_id = enqueue(harness.conductor, max_attempts=1, ttl_seconds=600)
-    work = (*WORK, f"{format_receive(harness)} || {{ echo half; {ending}; }}")
+    work = (*WORK, f"trap 'echo cleaned >> trap.log' EXIT; {format_receive(harness)}")
     log = Cli(harness.queue).process(*work, env=harness.env).err
     job = harness.job(job_id)
     assert (job.status, job.waiting_for, job.due_at, job.start_by) == ("delayed", "approval", None, None)
     assert (job.attempts, job.errors, job.result) == (0, [], None)
     assert f"job {job_id} waits for a message" in log
     assert "attempt 1" not in log
+    assert Path("trap.log").read_text() == "cleaned\n"
 
     harness.conductor.send(job_id, "approval", {"by": "ada"})
     assert Cli(harness.queue).run(*work, env=harness.env).status == 0
@@ -118,9 +145,9 @@ def end_part(harness: Harness, outcome: Literal["completed", "failed"] = "comple
     harness.client.job_complete(job_id=harness.client.job_claim(kind="part").job_id, outcome=outcome)
 
 
-def complete_command(harness: Harness, claim: JobClaimResult) -> str:
-    """Report a command's success as its worker does, and return the job's status."""
-    harness.client.finish_many([JobOutcome(claim, "completed", unless_waiting=True)])
+def end_command(harness: Harness, claim: JobClaimResult, status: Literal[0, 75]) -> str:
+    """Report a command's exit status as its worker does, and return the job's status."""
+    harness.client.finish_many([JobOutcome(claim, "deferred" if status else "completed", unless_waiting=True)])
     return harness.job(claim.job_id).status
 
 
@@ -141,13 +168,13 @@ def test_run_that_has_waited_for_its_batch_is_deferred_until_that_ends(harness: 
     batch_id = open_batch(harness, claim)
     waiting = run_in(harness, claim, "wait", batch_id)
     assert (waiting.status, waiting.out) == (75, b""), waiting.err
-    assert complete_command(harness, claim) == "delayed"
+    assert end_command(harness, claim, 75) == "delayed"
     assert harness.job(claim.job_id).waiting_for_batch == batch_id
 
     end_part(harness)
     second = harness.client.job_claim(kind="k")
     assert (second.attempts, run_in(harness, second, "wait", batch_id).status) == (1, 0)
-    assert complete_command(harness, second) == "completed"
+    assert end_command(harness, second, 0) == "completed"
 
 
 @pytest.mark.parametrize(("asks_again", "status"), [(False, "queued"), (True, "completed")])
@@ -158,7 +185,14 @@ def test_batch_that_ends_during_the_run(harness: Harness, asks_again: bool, stat
     end_part(harness)
     if asks_again:
         assert run_in(harness, claim, "wait", batch_id).status == 0
-    assert complete_command(harness, claim) == status
+    assert end_command(harness, claim, 0 if asks_again else 75) == status
+
+
+def test_wait_takes_the_id_that_load_prints(harness: Harness) -> None:
+    claim = claim_job(harness)
+    batch_id = open_batch(harness, claim)
+    run_in(harness, claim, "save", "batch", f'"{batch_id}"')
+    assert run_in(harness, claim, "wait", run_in(harness, claim, "load", "batch").out.decode()).status == 75
 
 
 def test_wait_fails_the_job_for_a_failed_or_foreign_batch(harness: Harness) -> None:

@@ -69,6 +69,7 @@
 --   messaged              the fence of the latest claim during which a message arrived, or its batch ended
 --   waiting_for           `<fence> <name>`: the message that this claim asked for in vain
 --   waiting_for_batch     `<fence> <batch ID>`: the batch that this claim found unfinished
+--   received_twice        the fence of the latest claim whose command asked for a message that it already had
 -- Written when it finishes, and deleted by a requeue
 --   result_ref            the caller's reference to the outcome. Absent if none was given
 --   reason                text that says why the job ended, from the caller or the engine. Absent if none was given
@@ -111,6 +112,7 @@ local OPTIONAL_FIELDS = {
   'waiting_for',
   'waiting_for_batch',
   'waiting_since',
+  'received_twice',
   'start',
   unpack(require('job_options').STORED),
 }

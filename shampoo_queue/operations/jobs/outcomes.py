@@ -62,7 +62,8 @@ class JobOutcome(NamedTuple):
         result_json: The output of a completed job, as JSON text of up to 1 MiB.
         started: A deferred job was interrupted after its work began, so its `ttl_seconds` no longer apply.
         keep_place: A deferred job goes back to the front of its priority, unless it gets a delay or a group.
-        unless_waiting: If this run has asked for a message or its batch in vain, the job waits for that instead.
+        unless_waiting: If this run has asked for a message or its batch in vain, a deferral waits for that instead,
+            and any other outcome is refused. So is every outcome of a command that has received a message twice.
     """
 
     claim: JobClaimResult

@@ -86,24 +86,52 @@ def test_batch_outside_the_grants_looks_like_any_other_name(queue: Queue, client
     assert client.job(claim.job_id).waiting_for == hidden
 
 
-@pytest.mark.parametrize("outcome", ["completed", "failed", "released", "deferred"])
-def test_recorded_wait_overrides_an_outcome_that_allows_it(client: Client, outcome: Any) -> None:
+def test_recorded_wait_replaces_a_deferral_that_allows_it(client: Client) -> None:
     claim = start_filler(client, max_attempts=1)
     client.execute(receive_text(client.caller, claim, "approval", None))
-    client.finish_many([JobOutcome(claim, outcome, unless_waiting=True)])
+    client.finish_many([JobOutcome(claim, "deferred", delay_seconds=300, unless_waiting=True)])
     job = client.job(claim.job_id)
-    assert (job.status, job.waiting_for, job.attempts) == ("delayed", "approval", 0)
+    assert (job.status, job.waiting_for, job.attempts, job.due_at) == ("delayed", "approval", 0, None)
 
 
-@pytest.mark.parametrize(("is_received", "status"), [(False, "queued"), (True, "completed")])
-def test_run_stops_waiting_once_it_has_received_its_message(client: Client, is_received: bool, status: str) -> None:
+@pytest.mark.parametrize("outcome", ["completed", "failed", "released"])
+@pytest.mark.parametrize("has_arrived", [False, True])
+def test_recorded_wait_refuses_any_other_outcome(queue: Queue, client: Client, outcome: Any, has_arrived: bool) -> None:
+    claim = start_filler(client)
+    client.execute(receive_text(client.caller, claim, "approval", None))
+    if has_arrived:
+        client.send(claim.job_id, "approval", True)
+    before = queue.contents()
+    (refusal,) = client.finish_many([JobOutcome(claim, outcome, unless_waiting=True)])
+    assert "exited with 75, but the command did not" in str(refusal)
+    assert queue.contents() == before
+
+
+def test_run_stops_waiting_once_it_has_received_its_message(client: Client) -> None:
     claim = start_filler(client)
     client.execute(receive_text(client.caller, claim, "approval", None))
     client.send(claim.job_id, "approval", True)
-    if is_received:
-        client.execute(receive_text(client.caller, claim, "approval", None))
+    client.execute(receive_text(client.caller, claim, "approval", None))
     client.finish_many([JobOutcome(claim, "completed", unless_waiting=True)])
-    assert statuses(client, claim.job_id) == [status]
+    assert statuses(client, claim.job_id) == ["completed"]
+
+
+@pytest.mark.second_run
+def test_each_run_receives_a_name_once_but_a_call_can_be_resent(client: Client) -> None:
+    def receive(*tokens: str) -> list[str]:
+        return [client.execute(receive_text(client.caller, claim, "approval", None, each)).status for each in tokens]
+
+    claim = start_filler(client)
+    client.send(claim.job_id, "approval", True)
+    assert receive("a", "a", "b") == ["message", "message", "repeated"]
+    (refusal,) = client.finish_many([JobOutcome(claim, "deferred", unless_waiting=True)])
+    assert "give each question its own name" in str(refusal)
+
+    client.defer(claim)
+    claim = client.job_claim()
+    assert receive("c") == ["message"]
+    client.finish_many([JobOutcome(claim, "completed", unless_waiting=True)])
+    assert statuses(client, claim.job_id) == ["completed"]
 
 
 def test_resent_call_does_not_defer_the_next_run(client: Client) -> None:
