@@ -35,8 +35,8 @@ def trim_pasted(text: str) -> str:
 
 
 def clean_id(text: str) -> str:
-    """Return a pasted ID in lower case, without white space around it and without invisible marks."""
-    return text.translate(_INVISIBLE).strip().lower()
+    """Return a pasted ID in lower case, without white space or JSON's quotes around it, or invisible marks."""
+    return text.translate(_INVISIBLE).strip().strip('"').lower()
 
 
 def parse_id_prefix(text: str) -> str | None:

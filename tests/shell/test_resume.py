@@ -2,6 +2,8 @@
 
 import os
 import shlex
+import signal
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Literal
@@ -13,6 +15,7 @@ from shampoo_queue.contract import JobClaimResult
 from tests.project.docs.pages import find_block
 from tests.support.cli import PROGRAM, Cli, CliResult
 from tests.support.http_server import RunningServer
+from tests.support.programs import require
 from tests.worker.helpers import Harness
 
 WORK = ("work", "--as", "w", "--kind", "k", "--burst", "--concurrency", "1", "--exec")
@@ -205,42 +208,76 @@ def test_wait_fails_the_job_for_a_failed_or_foreign_batch(harness: Harness) -> N
     assert (foreign.status, "has not opened that batch" in foreign.err) == (65, True), foreign.err
 
 
+# Runs the real program. After the call that the file `kill-after` names, it kills the worker and the script.
+KILLING_PROGRAM = f"""#!/bin/sh
+{shlex.join(PROGRAM)} "$@" || exit
+if [ "$1 $2" = "$(cat kill-after 2>/dev/null)" ]; then rm kill-after; kill -9 "$(cat worker.pid)" 0; fi
+"""
+
+
 @pytest.fixture
 def guide_variables(harness: Harness, tmp_path: Path) -> Iterator[dict[str, str]]:
-    """Write the guide's script and its token, and yield the variables that its worker needs."""
-    programs = {
-        "import.sh": find_block("docs/how-to/resume.md", "sh", title="import.sh"),
-        "shampoo": f'#!/bin/sh\nexec {shlex.join(PROGRAM)} "$@"\n',
-    }
-    for name, text in programs.items():
-        Path(name).write_text(text)
-        Path(name).chmod(0o755)
-    Path("import.token").write_text(harness.queue.shampoo.registry.issue_token("w").token)
+    """Write the guide's script and its files, and yield the variables that its worker needs."""
+    require("jq")
+    Path("translate.sh").write_text(find_block("docs/how-to/other-languages.md", "sh", title="translate.sh"))
+    Path("shampoo").write_text(KILLING_PROGRAM)
+    Path("shampoo").chmod(0o755)
+    Path("price").write_text("3\n")
+    Path("translate.token").write_text(harness.queue.shampoo.registry.issue_token(harness.conductor.principal).token)
     with RunningServer(harness.queue.engine.url) as server:
         yield {"QUEUE_URL": server.url, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
 
 
+def translate(harness: Harness, variables: dict[str, str]) -> int:
+    """Run the script's worker until it is idle or killed, and return its exit status."""
+    arguments = ("work", "--as", harness.conductor.principal, "--kind", "k", "--burst", "--exec", "bash translate.sh")
+    with subprocess.Popen([*PROGRAM, *arguments], env=Cli(harness.queue).environment(variables)) as worker:
+        Path("worker.pid").write_text(str(worker.pid))
+    return worker.returncode
+
+
+def count_words(harness: Harness) -> None:
+    assert Cli(harness.queue).run("work", "--as", "w", "--kind", "count", "--burst", "--exec", "wc -w").status == 0
+
+
+@pytest.mark.integration
+@pytest.mark.second_run
+@pytest.mark.direct_only
+def test_script_of_the_guide_pays_the_approved_quote_under_a_kill(harness: Harness, guide_variables: Any) -> None:
+    Path("book.txt").write_text("two words\n" * 120)  # over a page of results
+    job_id = enqueue(harness.conductor, payload="book.txt")
+    Path("kill-after").write_text("batch create")
+    assert translate(harness, guide_variables) == -signal.SIGKILL
+    harness.conductor.job_release(job_id=job_id)  # instead of waiting for its lease
+
+    assert translate(harness, guide_variables) == 0
+    (batch,) = harness.conductor.batches().batches
+    assert (batch.total, harness.job(job_id).waiting_for_batch) == (120, batch.batch_id)
+    count_words(harness)
+    assert translate(harness, guide_variables) == 0
+    assert harness.job(job_id).waiting_for == "approval"
+
+    Path("price").write_text("300\n")
+    harness.conductor.send(job_id, "approval", True)
+    assert translate(harness, guide_variables) == 0
+    assert harness.conductor.result(job_id, timeout=0) == "paid 720"
+
+
 @pytest.mark.integration
 @pytest.mark.direct_only
-def test_script_of_the_guide(harness: Harness, guide_variables: dict[str, str]) -> None:
-    def work() -> None:
-        assert Cli(harness.queue).run(*WORK, "./import.sh", env=guide_variables).status == 0
+def test_script_of_the_guide_takes_neither_false_nor_an_error_for_approval(
+    harness: Harness, guide_variables: Any
+) -> None:
+    Path("book.txt").write_text("word\n")
+    job_id = enqueue(harness.conductor, payload="book.txt")
+    harness.conductor.send(job_id, "approval", False)
+    translate(harness, guide_variables)
+    count_words(harness)
+    translate(harness, guide_variables)
+    assert harness.conductor.result(job_id, timeout=0) == "refused"
 
-    approved, refused, locked_out = (enqueue(harness.conductor) for _ in range(3))
-    work()
-    for job_id in (approved, refused, locked_out):
-        job = harness.job(job_id)
-        assert (job.status, job.waiting_for, job.due_at, job.attempts) == ("delayed", "approval", None, 0)
-
-    harness.conductor.send(approved, "approval", True)
-    harness.conductor.send(refused, "approval", False)
-    work()
-    results = [harness.conductor.result(job_id, timeout=0) for job_id in (approved, refused)]
-    assert results == ["imported 500 rows", "refused"]
-    assert "".join(harness.log_entries(approved)).count("counting") == 1
-
-    harness.conductor.send(locked_out, "approval", True)
-    Path("import.token").write_text("shp_revoked")
-    work()
+    locked_out = enqueue(harness.conductor, payload="book.txt")
+    Path("translate.token").write_text("shp_revoked")
+    translate(harness, guide_variables)
     job = harness.job(locked_out)
     assert (job.status, job.attempts, job.errors[0].type) == ("retrying", 1, "CommandFailed")

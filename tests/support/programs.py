@@ -21,6 +21,7 @@ INTEGRATION = {
     "python3.11": "python3.11",  # as the older Python of a user's project
     "mariadbd": "mariadb-server-core",
     "bash": "bash",
+    "jq": "jq",
     "setsid": "util-linux",
     "timeout": "coreutils",
 }

@@ -12,6 +12,7 @@ import pytest
 from scripts.generate import ROOT
 from shampoo_queue import Client
 from shampoo_queue.contract import limit
+from tests.project.docs.pages import find_block
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.support.servers import HOST, wait_until
@@ -165,6 +166,26 @@ def test_handler_that_catches_its_wait_still_waits(client: Client, start: Start)
     start(lease_seconds=60, work='await job.receive("approval").catch(() => {});')
     await_question(client, job_id)
     assert client.job(job_id).attempts == 0
+
+
+def test_one_answer_does_not_approve_a_second_question(client: Client, start: Start) -> None:
+    job_id = greet(client, seconds=0)
+    client.send(job_id, "approval", True)
+    start(lease_seconds=60, work='await job.receive("approval"); await job.receive("approval").catch(() => {});')
+    job = client.wait(job_id, timeout=TIMEOUT)
+    assert (job.status, job.attempts) == ("failed", 1)
+    assert job.errors[0].message.endswith("give each question its own name")
+
+
+@pytest.mark.second_run
+def test_guide_pays_the_quote_that_was_approved(client: Client, start: Start) -> None:
+    functions = """const fetchQuote = async () => (globalThis.quote = globalThis.quote ? 4000 : 40);
+      let paid; const pay = async (quote) => (paid = quote);"""
+    job_id = greet(client, seconds=0)
+    start(lease_seconds=60, work=functions + find_block("docs/how-to/other-languages.md", "js") + "return paid;")
+    await_question(client, job_id)
+    client.send(job_id, "approval", True)
+    assert client.result(job_id, timeout=TIMEOUT) == 40
 
 
 def test_failed_batch_fails_the_job_that_waits_for_it(client: Client, start: Start) -> None:
