@@ -21,7 +21,8 @@ end
 -- Says what a job of views.lua waits for, if that is a message or a batch.
 function Text.describe_wait(ctx, job)
   if job.waiting_for then
-    return 'waits for ' .. job.waiting_for .. ' since ' .. Text.relative_time(ctx, job.waiting_since)
+    local others = job.also_waiting_for and ', ' .. job.also_waiting_for:gsub('\n', ', ') or ''
+    return 'waits for ' .. job.waiting_for .. others .. ' since ' .. Text.relative_time(ctx, job.waiting_since)
   end
   return job.waiting_for_batch and 'waits for batch ' .. job.waiting_for_batch
 end

@@ -38,8 +38,8 @@
 --                         script has handled such an end, and deleted when the job returns to the queue
 --   start_by              the time at which its `ttl_seconds` end. Absent without that option. It is '' once a retry,
 --                         the deferral of started work, or an upgrade has lifted the deadline
---   waiting_since         the time at which it first waited for the message in `waiting_for`. Present only while it is
---                         delayed for that message (see inbox.lua)
+--   waiting_since         the time at which it first waited for a message in `waiting_for`. Present only while it is
+--                         delayed for them (see inbox.lua)
 --   blocked_by            the IDs, separated by spaces, of the parents that it still waits for. Absent if none is left
 -- Written by a claim. A finished job keeps them
 --   owner, holder         the client ID and the process that made the claim. Absent before the first claim, and deleted
@@ -67,7 +67,7 @@
 --   value_bytes           their size, which is part of `bytes`
 --   state_event           `<a> <b>`: while `last_event` is still b, the job's last change of state was event a
 --   messaged              the fence of the latest claim during which a message arrived, or its batch ended
---   waiting_for           `<fence> <name>`: the message that this claim asked for in vain
+--   waiting_for           `<fence> <names>`: the messages that this claim asked for in vain, one name a line
 --   waiting_for_batch     `<fence> <batch ID>`: the batch that this claim found unfinished
 --   received_twice        the fence of the latest claim whose command asked for a message that it already had
 -- Written when it finishes, and deleted by a requeue

@@ -14,7 +14,7 @@ end
 
 -- Adds a job that waits for a message to the inbox. Returns 1 if that is a change.
 local function add_to_inbox(ctx, job)
-  if job.state ~= 'queued' or not job.due_at or job.blocked_by or job.waiting_since or not Inbox.name(job) then
+  if job.state ~= 'queued' or not job.due_at or job.blocked_by or job.waiting_since or not job.waiting_for then
     return 0
   end
   -- A job has these delays for other reasons, even if its last run asked for a message.

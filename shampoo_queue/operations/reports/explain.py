@@ -211,6 +211,8 @@ def _explain_job(scope: Scope, job_id: str, role: str) -> Operation[JobExplanati
         message = "The job is still stopping. That ends when its holder reports the stop, or its lease runs out."
     elif job.waiting_for and reason == "delayed":
         message = f"The job waits for the message {job.waiting_for!r}. Send it with `shampoo job send`."
+        if job.also_waiting_for:
+            message += f" It also waits for {', '.join(map(repr, job.also_waiting_for))}."
     elif job.waiting_for_batch and reason == "delayed":
         message = "The job waits for a batch that it has opened, and continues when that ends."
     elif reason in ("delayed", "group_delayed") and is_deferred and job.last_error:

@@ -98,6 +98,56 @@ def test_job_leaves_when_its_wait_ends(queue: Queue, boss: Client, clock: Clock,
     assert queue.command("ZCARD", queue.key("inbox", "p", "k", "approval")) == 1
 
 
+def ask_for_all(client: Client, claim: JobClaimResult, *names: str) -> None:
+    for name in names:
+        client.execute(receive_text(client.caller, claim, name, None))
+    client.defer(claim, delay_seconds=100)
+
+
+@pytest.mark.parametrize("engine", ENGINES, indirect=True)
+def test_job_that_waits_for_several_messages_is_listed_under_each(queue: Queue, boss: Client, clock: Clock) -> None:
+    job_id = ask(boss, "the board")
+    since = boss.job(job_id).waiting_since
+    clock.advance(5)
+    queue.shampoo.ops.run_now(job_id)
+    names = ["legal", "the board", "finance"]
+    ask_for_all(boss, boss.job_claim(), *names, "legal")
+    job = boss.job(job_id)
+    assert (job.waiting_for, job.also_waiting_for, job.waiting_since) == ("legal", names[1:], since)
+    for client in (boss, queue.principal("auditor", "*")):
+        assert [list_inbox(client, waiting_for=name) for name in names] == [[job_id]] * 3
+        assert (list_inbox(client), count_waiting(client)) == ([job_id], (1, 5))
+    assert "It also waits for 'the board', 'finance'." in queue.shampoo.ops.explain(job_id).message
+    assert not admin.doctor(queue.shampoo)
+
+    assert boss.send(job_id, "legal", True).waiting_for == "the board"
+    ask_for_all(boss, boss.job_claim(), *names)
+    assert [list_inbox(boss, waiting_for=name) for name in names] == [[], [job_id], [job_id]]
+    clock.advance(100)
+    assert boss.job_claim().job_id == job_id
+    assert not [key for key in queue.contents() if ":inbox:" in key]
+
+
+def test_name_whose_wait_times_out_during_the_run_is_not_listed(boss: Client, clock: Clock) -> None:
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    claim = boss.job_claim()
+    for status in ("waiting", "timed_out"):
+        assert boss.execute(receive_text(boss.caller, claim, "legal", 1)).status == status
+        clock.advance(1)
+    ask_for_all(boss, claim, "finance")
+    assert (list_inbox(boss, waiting_for="legal"), boss.job(job_id).waiting_for) == ([], "finance")
+
+
+def test_names_beyond_the_limit_are_listed_as_the_first_are_answered(boss: Client) -> None:
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    names = [f"vote {number}" for number in range(101)]
+    ask_for_all(boss, boss.job_claim(), *names)
+    assert boss.job(job_id).also_waiting_for == names[1:100]
+    boss.send(job_id, "vote 7", True)
+    ask_for_all(boss, boss.job_claim(), *names)
+    assert list_inbox(boss, waiting_for="vote 100") == [job_id]
+
+
 def test_other_delays_of_a_job_that_has_asked_are_no_waits(boss: Client) -> None:
     def start() -> JobClaimResult:
         boss.enqueue(kind="k", project="p")

@@ -217,7 +217,8 @@ def _describe_snippet(entry: Mapping[str, Any], now: str) -> str:
     parts = [f"{name} {entry[name]}" for name in ("group", "priority") if entry[name]]
     if entry["waiting_for"]:
         waited = datetime.fromisoformat(now) - datetime.fromisoformat(entry["waiting_since"])
-        parts.append(f"has waited {format_duration(max(0, waited.total_seconds()))} for {entry['waiting_for']}")
+        names = ", ".join([entry["waiting_for"], *entry["also_waiting_for"]])
+        parts.append(f"has waited {format_duration(max(0, waited.total_seconds()))} for {names}")
     if entry["waiting_for_batch"]:
         parts.append(f"waits for batch {entry['waiting_for_batch']}")
     if entry["due_at"]:
