@@ -1,4 +1,5 @@
 -- Takes a call of batch_create.lua that Redis has refused for lack of memory, and serves it if the batch exists.
+-- A job may also create its batch for as long as it may fill one (see memory.lua).
 -- Flags:     allow-oom
 -- Arguments: those of batch_create
 -- Reply:     that of batch_create
