@@ -1,5 +1,5 @@
 -- Chooses the jobs of one claim. Projects take turns: rotations.lua picks the next project, this module picks which
--- kind of job to take from it, and leases.lua takes the jobs. docs/explanation/engine.md follows an example.
+-- kind of job to take from it, and leases.lua takes the jobs. lua/ENGINE.md follows an example.
 --
 -- Each turn comes from one kind's rotation, but the project's highest priority goes first. In a turn for `email`, an
 -- alert of priority 100 goes before emails of priority 0. Among equal priorities, the turn's own kind goes first, so

@@ -1,4 +1,4 @@
-"""The claim and the wake-up that docs/explanation/engine.md follows happen as it says."""
+"""The claim and the wake-up that lua/ENGINE.md follows happen as it says."""
 
 from tests.operations.helpers import worker_claim
 from tests.operations.waiters import Waiters
