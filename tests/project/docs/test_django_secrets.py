@@ -1,4 +1,4 @@
-"""Run the Django section of the signing guide, and the OAuth function that builds on it, on PostgreSQL."""
+"""Run the recipe that looks up webhook secrets with Django, and the OAuth function that builds on it, on PostgreSQL."""
 
 import asyncio
 import base64
@@ -22,8 +22,7 @@ from tests.support.servers import HOST, wait_until
 
 pytestmark = pytest.mark.integration
 
-PAGE = "docs/how-to/sign-webhooks.md"
-OAUTH_PAGE = "docs/how-to/webhook-destinations.md"
+PAGE = "examples/webhooks/README.md"
 PUMP = ("pump", "--as", "w", "--secrets-from", "hooks:find_secret", "--allow-network", "127.0.0.0/8", "--burst")
 SECRETS = {f"e{number}": "whsec_" + base64.b64encode(bytes([number]) * 32).decode() for number in range(20)}
 MODELS = """
@@ -50,7 +49,7 @@ def postgres() -> Iterator[int]:
         with connect(port, "shop") as database:
             database.execute("CREATE TABLE shop_endpoint (id serial, project text, name text, secret text)")
             database.cursor().executemany("INSERT INTO shop_endpoint VALUES (DEFAULT, %s, %s, %s)", rows)
-            for statement in find_blocks(PAGE, "sql"):
+            for statement in find_blocks(PAGE, "sql", heading="Set timeouts for PostgreSQL"):
                 database.execute(statement)
         yield port
 
@@ -59,7 +58,7 @@ def write_site(folder: Path, port: int, has_pool: bool) -> None:
     hooks = find_block(PAGE, "python", heading="Look up secrets with Django")
     pump_settings = find_block(PAGE, "python", title="mysite/pump_settings.py")
     if has_pool:
-        pump_settings = pump_settings.replace("CONN_MAX_AGE=60, ", "")  # as the guide says
+        pump_settings = pump_settings.replace("CONN_MAX_AGE=60, ", "")  # as the recipe says
     address = {"HOST": HOST, "PORT": port, "NAME": "postgres", "USER": "pump"}
     database = {"ENGINE": "django.db.backends.postgresql", "OPTIONS": {"pool": has_pool}, **address}
     files = {
@@ -94,7 +93,7 @@ def test_each_endpoint_gets_only_its_own_signature(queue: Queue, postgres: int, 
 
 
 class OAuthSite:
-    """A site with the guide's OAuth function, and its customers' server, which accepts only each one's newest token."""
+    """A site with the OAuth recipe, and its customers' server, which accepts only each one's newest token."""
 
     def __init__(self, queue: Queue, port: int, folder: Path, sink: Sink) -> None:
         self.producer = Producer(queue)
@@ -104,7 +103,7 @@ class OAuthSite:
         self.issued: dict[str, int] = {}
         write_site(folder, port, has_pool=False)
         with open(folder / "hooks.py", "a") as hooks:
-            hooks.write(find_block(OAUTH_PAGE, "python", heading="Use OAuth"))
+            hooks.write(find_block(PAGE, "python", heading="Use OAuth"))
         self.query("CREATE TABLE shop_endpoint (id serial, project text, name text, secret text)")
         with open(folder / "shop/models.py", "a") as models:
             for name in ("uri", "token_url", "client_id", "client_secret", "token"):
@@ -113,7 +112,7 @@ class OAuthSite:
             for name in ("token_seconds", "token_issued_at"):
                 models.write(f"    {name} = models.FloatField(default=0)\n")
                 self.query(f"ALTER TABLE shop_endpoint ADD {name} float DEFAULT 0")
-        for statement in find_blocks(PAGE, "sql") + find_blocks(OAUTH_PAGE, "sql"):
+        for statement in find_blocks(PAGE, "sql"):
             self.query(statement)
 
     def query(self, sql: str, *values: object) -> Any:

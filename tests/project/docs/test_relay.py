@@ -1,4 +1,4 @@
-"""Run the reference's relay for client certificates, as written except for its addresses and files."""
+"""Run the recipe's relay for client certificates, as written except for its addresses and files."""
 
 import ssl
 import subprocess
@@ -27,7 +27,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def read_directives(folder: Path, port: int) -> str:
-    block = find_block("docs/reference/pump.md", "nginx", heading="Client certificates")
+    block = find_block("examples/webhooks/README.md", "nginx")
     _server, _listen, *lines, _end = block.splitlines()
     directives = "\n".join(lines).replace("hooks.bank.example", f"localhost:{port}")
     return directives.replace("/etc/relay", str(folder)).replace("/etc/ssl/certs", str(folder))

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ import pytest
 from scripts.generate import ROOT
 from tests.project.docs.pages import find_block, find_blocks, find_commands, find_printed, find_section
 from tests.support.programs import require
-from tests.support.servers import Server, free_port, is_listening, wait_until
+from tests.support.servers import HOST, Server, free_port, is_listening, wait_until
 
 pytestmark = pytest.mark.integration
 
@@ -75,15 +76,20 @@ def test_first_webhook_follows_the_tutorial_on_one_redis(tmp_path: Path, monkeyp
 
 def test_signing_guide() -> None:
     page, port = "docs/how-to/sign-webhooks.md", free_port()
-    heading = "Give each endpoint its own secret"
-    receiver = find_block("docs/how-to/webhooks.md", "python", title="receiver.py")
-    hooks, shop = find_blocks(page, "python", heading=heading)
-    for name, source in {"receiver.py": receiver, "hooks.py": hooks, "shop.py": shop}.items():
-        Path(name).write_text(source.replace("9000", str(port)))
-    start_receiver, pump = find_blocks(page, "sh", heading=heading)
-    with serve(start_receiver, port):
-        run(pump)
-    assert Path("server.log").read_text() == "order 21 shipped\n"
+    prepare_first_delivery(port)
+    Path("hooks.py").write_text(find_block(page, "python", title="hooks.py"))
+    with socket.socket() as old_address:  # never listens, so it refuses connections
+        old_address.bind((HOST, 0))
+        ports = {"9000": port, "9001": old_address.getsockname()[1]}
+        start_receiver, send, change = (
+            re.sub("900[01]", lambda match: str(ports[match[0]]), script)
+            for script in find_blocks(page, "sh", heading="Watch a retry follow a change")
+        )
+        with serve(start_receiver, port):
+            run(send)
+            assert Path("server.log").read_text() == ""
+            run(change)
+    assert Path("server.log").read_text() == "order 22 shipped\n"
 
 
 def test_readme_runs_twice_on_one_redis(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
