@@ -1,18 +1,19 @@
--- One step of `shampoo upgrade`, which converts a profile from schema 8, 9 or 10. It also runs on a paused profile.
+-- One step of `shampoo upgrade`, which converts a profile from schema 8, 9, 10 or 11. It also runs on a paused profile.
 --
--- The stored schema is 809 during the stages that convert schema 8, 910 during those of schema 9, and 1011 during those
--- of schema 10. Every version rejects these numbers, so nothing else writes in between. No job or lane changes its
--- state, so no event is recorded. shampoo_queue/admin/upgrade.py has the order of the stages.
+-- The stored schema is 809 during the stages that convert schema 8, and likewise 910, 1011 and 1112 during the later
+-- ones. Every version rejects these numbers, so nothing else writes in between. No job or lane changes its state, so no
+-- event is recorded. shampoo_queue/admin/upgrade.py has the order of the stages.
 -- Flags:     allow-oom
 -- Arguments: the stage; the cursor from the stage's last step, or 0
 -- Reply:     effect (such as 'written'); the next cursor, or 0 at the end; how many entries were checked; how many were
 --            changed. A stage that the profile is past reports 0
 -- Errors:    UNAUTHENTICATED, SCHEMA
--- Cost:      O(log N) for each of about 500 entries
+-- Cost:      O(log N) for each of about 500 entries, plus the names of a waiting job's values
 -- Retry:     runs again, which is harmless
 local Auth = require('lib.auth')
 local Context = require('lib.context')
 local From10 = require('engine.upgrade.from_10')
+local From11 = require('engine.upgrade.from_11')
 local From8 = require('engine.upgrade.from_8')
 local From9 = require('engine.upgrade.from_9')
 local From9Batches = require('engine.upgrade.from_9_batches')
@@ -21,7 +22,7 @@ local reject = require('lib.codec').reject
 
 local call = redis.call
 -- The order in which a profile stores the schema numbers.
-local RANKS = { [8] = 1, [809] = 2, [9] = 3, [910] = 4, [10] = 5, [1011] = 6 }
+local RANKS = { [8] = 1, [809] = 2, [9] = 3, [910] = 4, [10] = 5, [1011] = 6, [11] = 7, [1112] = 8 }
 
 local function finish(ctx)
   call('HSET', ctx.profile_key, 'schema', Limits.schema)
@@ -41,7 +42,10 @@ local STAGES = {
   finish_10 = { schema = 910, run = From10.begin },
   begin_11 = { schema = 10, run = From10.begin },
   keys_of_10 = { schema = 1011, run = From10.convert_keys },
-  finish = { schema = 1011, run = finish },
+  finish_11 = { schema = 1011, run = From11.begin },
+  begin_12 = { schema = 11, run = From11.begin },
+  keys_of_11 = { schema = 1112, run = From11.convert_keys },
+  finish = { schema = 1112, run = finish },
 }
 
 return function(keys, args)

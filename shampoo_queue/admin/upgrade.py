@@ -22,7 +22,10 @@ _STAGES = {
     "batches": "batches and their jobs checked",
     "finish_10": "",
     "begin_11": "",
-    "keys_of_10": "keys checked",
+    "keys_of_10": "keys of schema 10 checked",
+    "finish_11": "",
+    "begin_12": "",
+    "keys_of_11": "keys checked",
 }
 
 

@@ -27,7 +27,7 @@ MAX_WAIT_SECONDS = 25.0
 
 # Returns the token's principal and profile; the HTTP route handles it directly. Every client starts with it, so a new
 # number here keeps the clients and servers of different releases apart.
-IDENTIFY = "token.identify.v3"
+IDENTIFY = "token.identify.v4"
 CALL_TOOL = "tool.call.v1"
 APPEND_LOG = "log.append.v1"
 FIRE_SCHEDULES = "schedule.fire.v1"

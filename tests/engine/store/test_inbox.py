@@ -118,7 +118,7 @@ def test_job_that_waits_for_several_messages_is_listed_under_each(queue: Queue, 
         assert [list_inbox(client, waiting_for=name) for name in names] == [[job_id]] * 3
         assert (list_inbox(client), count_waiting(client)) == ([job_id], (1, 5))
     assert "It also waits for 'the board', 'finance'." in queue.shampoo.ops.explain(job_id).message
-    assert not admin.doctor(queue.shampoo)
+    assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
 
     assert boss.send(job_id, "legal", True).waiting_for == "the board"
     ask_for_all(boss, boss.job_claim(), *names)

@@ -34,6 +34,12 @@ def read_schema(tree: Path) -> int:
     return int(re.findall(r"^SCHEMA = (\d+)", source, re.MULTILINE)[0])
 
 
+def read_rule(tree: Path, role: str) -> list[str]:
+    """Return the words of a source tree's ACL rule for a role."""
+    rule = (tree / f"deploy/redis/{role}.acl").read_text().partition("#PASSWORD")[2]
+    return rule.replace("PROFILE", "default").split()
+
+
 def migrate(old: Path, new: Path, folder: Path) -> str:
     """Run the whole upgrade, and return a summary. Raises `UpgradeFailed`."""
     trees = {"old": old, "new": new}
@@ -46,7 +52,9 @@ def migrate(old: Path, new: Path, folder: Path) -> str:
         records = migration.upgrade(old_schema)
         if old_schema != new_schema:
             migration.check_old_processes(f"schema {new_schema}, but this process needs schema {old_schema}")
-            migration.check_old_rules_and_commands()
+            migration.check_old_commands()
+        if read_rule(old, "client") != read_rule(new, "client"):
+            migration.check_old_rules()
         migration.replace_old_version()
         finished = migration.finish_jobs()
     stored = f"{len(records['jobs'])} jobs and {len(records['batches'])} batches"
@@ -65,8 +73,7 @@ class Migration:
         for version, tree in trees.items():
             for role in ROLES:
                 user = f"{version}-{role}-rule"
-                rule = (tree / f"deploy/redis/{role}.acl").read_text().partition("#PASSWORD")[2]
-                redis.call("ACL", "SETUSER", user, "on", f">{user}", *rule.replace("PROFILE", "default").split())
+                redis.call("ACL", "SETUSER", user, "on", f">{user}", *read_rule(tree, role))
                 self._urls[user] = redis.url.replace("redis://", f"redis://{user}:{user}@")
 
     def start_old_version(self) -> None:
@@ -95,6 +102,8 @@ class Migration:
                 job["start_by"] = None  # it had ended with the first attempt
             if job.get("waiting_for") and is_a_year_ahead(job):
                 job["due_at"] = None  # a wait without a timeout is no longer shown as due
+            if job["kind"] == "signing":
+                job.pop("waiting_since", None)  # it becomes that of the earlier of its two waits
         self._run("new-upgrade", "operator", *CLI, "upgrade")
         keys = self._dump()
         self._run("new-upgrade", "operator", *CLI, "upgrade")
@@ -120,9 +129,12 @@ class Migration:
         self._fleet.send_signal(["new-server"], signal.SIGCONT)
         self._expect_error("old-http-worker", "new-server", "upgrade the older", *IDLE_WORKER)
 
-    def check_old_rules_and_commands(self) -> None:
-        """The old ACL and the old redis-cli commands must be refused, with the remedy."""
+    def check_old_rules(self) -> None:
+        """The old ACL must be refused, with the remedy."""
         self._expect_error("new-worker", "old-client-rule", "ACL may be outdated", *IDLE_WORKER, "--as=fleet")
+
+    def check_old_commands(self) -> None:
+        """The old redis-cli commands must be refused, with the remedy."""
         try:
             reply = self._redis.call(*REDIS_CLI_STATUS)
         except ResponseError as error:
