@@ -4,7 +4,7 @@ Two errors do if they differ only in what varies from job to job: IDs, numbers a
 from another still counts, even if it is a number or is quoted: hosts, services, ports, statuses and exit codes.
 
 No such rule is always right, so each message within a cause has an ID too, which selects only its jobs. Two errors of a
-cause are one message if they differ only in IDs and numbers.
+cause are one message if they differ only in IDs and numbers. A name with a digit, such as `2checkout`, is no ID.
 """
 
 import hashlib
@@ -53,6 +53,13 @@ _IDS = r"""
     | (?<![\w-]) [\w-]* \d [\w-]* (?: [.,:+] \d [\w-]* )*        # a number, a time, or a word with a digit
     | \b (?: [a-f]{6,} | [a-z]+_[a-z]*[A-Z][A-Za-z]* ) \b        # a random ID that happens to have no digit
     """
+# A word that can be pronounced, with a number before or after it. It is the name in `przelewy24` or `eu-west-1`. A random
+# ID seldom has this form, and one with a fixed word, such as `user17`, is the same as any other once its number is gone.
+_WORD = r"""(?x)
+    (?! \d+ \D+ \d | (?i: [\da-f]+ $ ) )
+    \d* (?= (?: [A-Za-z][a-z]{3,13} | [A-Z]{7,14} ) \d* $ ) (?i: (?= .* [aeiou] )
+        ( (?: [b-df-hj-np-tv-xz]{0,3}+ [aeiouy]{1,3}+ )++ [b-df-hj-np-tv-xz]{0,2}+ ) ) \d*
+    """
 
 
 def identify_cause(job: JobInfo) -> str:
@@ -66,7 +73,13 @@ def identify_cause(job: JobInfo) -> str:
 
 def identify_message(job: JobInfo, cause: str) -> str:
     """Return a short ID for a job's error within its cause."""
-    return _digest(job, cause + re.sub(_IDS, "#", job.last_error or "", flags=re.VERBOSE))
+    return _digest(job, cause + re.sub(_IDS, _keep_words, job.last_error or "", flags=re.VERBOSE))
+
+
+def _keep_words(match: re.Match[str]) -> str:
+    """Return a placeholder for what looks like an ID, with the words in it. Those of a person's name do not count."""
+    parts = [] if re.search("[ @]", match[0]) else re.split("[-_]", match[0])
+    return "#" + " ".join(word[1] for part in parts if (word := re.fullmatch(_WORD, part)))
 
 
 def _digest(job: JobInfo, pattern: str) -> str:

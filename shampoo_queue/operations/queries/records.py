@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Literal, get_args
+from typing import Any, Literal, get_args
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
@@ -26,6 +26,7 @@ from shampoo_queue.operations.queries.search import PayloadSearch
 from shampoo_queue.operations.queries.status_merge import ASCENDING, DESCENDING, StatusMerge
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
 from shampoo_queue.storage.protocol import Operation
+from shampoo_queue.util import clock
 
 STATUSES: tuple[JobStatus, ...] = get_args(JobStatus)
 """A job's status is derived from its stored state, due time, lease and attempts."""
@@ -40,6 +41,7 @@ _INDEX_ORDER = {"delayed": ASCENDING, "retrying": ASCENDING} | dict.fromkeys(
 )
 # Few jobs have these statuses, so their indexes find a batch's jobs sooner than reading a large batch would.
 _RARE_STATUSES = ("claimed", "expired", "retrying", "exhausted", "damaged")
+_MAX_COUNTED = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,6 +240,21 @@ def _select_inbox(status: str | None, name: str | None) -> dict[str, str]:
     if status not in (None, "delayed"):
         raise InvalidArgument(f"a job that waits for a message is delayed, never {status}: omit the status")
     return {"inbox": "" if name is None else check_name("waiting_for", name, max_length=contract.limit("value_name"))}
+
+
+def count_listed(scope: Scope, **filters: Any) -> Operation[tuple[int, bool]]:
+    """Return how many jobs pass the filters of `list_jobs`, and whether there may be more.
+
+    This reads up to 1,000 jobs, so it is for the numbers that no counter has.
+    """
+    listing = JobListing(scope, brief=True, **filters)
+    count, cursor = 0, None
+    deadline = clock.now() + paging.PAGE_SECONDS
+    while cursor != "" and count < _MAX_COUNTED and clock.now() < deadline:
+        jobs = yield from listing.read_page(MAX_PAGE_SIZE, cursor)
+        count += len(jobs.entries)
+        cursor = jobs.cursor
+    return count, bool(cursor)
 
 
 def list_pending_jobs(scope: Scope, batch_id: str, count: int) -> Operation[Page[JobInfo]]:

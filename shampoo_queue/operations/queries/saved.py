@@ -11,7 +11,7 @@ from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.protocol import Operation
-from shampoo_queue.util.masking import mask_for_storage
+from shampoo_queue.util.masking import mask_for_storage, mask_json
 
 _ERROR_START = '{"shampoo:error": '  # how `try_step` stores an error; a result is stored without the space
 
@@ -25,6 +25,7 @@ class SavedEntry:
         text: Its JSON, or a failed step's error.
         bytes: Its size as stored.
         truncated: ``text`` is only the start.
+        masked: Something in ``text`` is masked.
     """
 
     type: str
@@ -32,6 +33,7 @@ class SavedEntry:
     text: str
     bytes: int
     truncated: bool
+    masked: bool
 
 
 class Saved(NamedTuple):
@@ -42,18 +44,20 @@ class Saved(NamedTuple):
 
 
 def read_saved(
-    scope: Scope, job_id: str, *, name: str = "", last: int = limit("values"), max_bytes: int = limit("value")
+    scope: Scope, job_id: str, *, name: str = "", last: int = limit("values"), max_bytes: int = limit("value"), unmasked: bool = False
 ) -> Operation[Saved]:
     """Return a job's entries, or those of one name. By default, all are returned whole.
+
+    Ask for them ``unmasked`` only for someone who may answer the job.
 
     Raises:
         JobNotFound: The job is missing or outside the caller's grants.
     """
     total, rows = yield from run_query(scope, "job_values", encode_id(job_id), str(last), str(max_bytes), name)
-    return Saved([_decode_entry(*row) for row in rows], total)
+    return Saved([_decode_entry(*row, unmasked=unmasked) for row in rows], total)
 
 
-def _decode_entry(sort: bytes, name: bytes, start: bytes, size: int) -> SavedEntry:
+def _decode_entry(sort: bytes, name: bytes, start: bytes, size: int, *, unmasked: bool) -> SavedEntry:
     truncated = len(start) < size
     # Truncation can split the last character. Time zones follow the JSON as white space.
     text = start.decode("utf-8", "ignore" if truncated else "replace").rstrip(" \t")
@@ -62,4 +66,7 @@ def _decode_entry(sort: bytes, name: bytes, start: bytes, size: int) -> SavedEnt
         type_ = "failed step"
         with suppress(ValueError, TypeError):
             text = ": ".join(orjson.loads(text)["shampoo:error"])
-    return SavedEntry(type_, decode_text(name), mask_for_storage(text, truncated=truncated), size, truncated)
+    shown = text
+    if not unmasked:
+        shown = mask_for_storage(text, truncated=True) if truncated else mask_json(text)
+    return SavedEntry(type_, decode_text(name), shown, size, truncated, masked=shown != text)

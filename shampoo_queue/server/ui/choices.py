@@ -28,6 +28,7 @@ def list_job_actions(user: RequestContext, role: Role, job: JobInfo, *, group_de
         "send": role.conductor and job.status == "delayed" and job.fence is not None,  # it is deferred
         **{action: role.conductor and job.status in statuses for action, statuses in ACTION_STATUSES.items()},
     }
+    allowed["run-now"] &= not (job.waiting_for or job.waiting_for_batch)  # it would only wait again
     allowed["run-now"] |= role.conductor and waits_for_group
     return {action for action in allowed if allowed[action] and user.has_scope("ops:write")}
 

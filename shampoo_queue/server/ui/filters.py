@@ -1,7 +1,7 @@
 """The Jinja filters, which format durations, counts, times and links."""
 
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from urllib.parse import quote
 
@@ -9,16 +9,18 @@ from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.results import JobInfo, format_time
 from shampoo_queue.operations.batches import format_rate
 from shampoo_queue.operations.plans import awaits_review, find_omission, is_abandoned, parse_branch
+from shampoo_queue.operations.queries.causes import identify_cause
 from shampoo_queue.operations.queries.triage import contains, describe_action
 from shampoo_queue.server.ui.untrusted import (
     format_diff,
     format_inline_code,
     format_output,
+    format_saved,
     format_untrusted,
     format_untrusted_block,
-    indent_json,
 )
 from shampoo_queue.util.durations import format_duration, format_timer
+from shampoo_queue.util.json_text import indent_json
 from shampoo_queue.util.masking import mask_credentials
 
 _EVENT_TONES = {
@@ -106,6 +108,15 @@ def convert_group_filters(filters: Mapping[str, str], job: JobInfo) -> dict[str,
     return {name: value for name, value in filters.items() if not implied.get(name)}
 
 
+def spell_out_cause(filters: Mapping[str, str], jobs: Sequence[JobInfo]) -> dict[str, str]:
+    """Return filters for display, with the error of one of their jobs in place of the ID of a cause or a message."""
+    shown = dict(filters)
+    if jobs and "cause" in shown:
+        noun = "cause" if shown.pop("cause") == identify_cause(jobs[0]) else "message"
+        shown[f"{noun} like"] = jobs[0].last_error or "no reason given"
+    return shown
+
+
 def build_job_url(job_id: str) -> str:
     """Return the path of a job's page."""
     return f"/ui/jobs/{quote(job_id, safe='')}"
@@ -140,8 +151,10 @@ FILTERS: dict[str, Callable[..., object]] = {
     "masked": mask_credentials,
     "project_filter": lambda project: {"project": project} if project else {"untagged": "1"},
     "only": lambda filters, *names: {name: filters[name] for name in names if name in filters},
+    "with_error": spell_out_cause,
     "for_jobs": convert_group_filters,
     "indent_json": indent_json,
+    "saved": format_saved,
     "output": format_output,
     "diff": format_diff,
     "plan_and_task": parse_branch,

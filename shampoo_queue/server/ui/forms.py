@@ -1,7 +1,7 @@
 """Submitting a form: it acts once, and redirects to a page that shows its outcome."""
 
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 
 from starlette.datastructures import URL
@@ -70,13 +70,18 @@ def describe_error(error: CallError) -> Outcome:
     if isinstance(error, ParentFailed):
         jobs = {error.parent_id: error.message.partition(f"{error.parent_id} ")[2]}
         return Outcome(f"Rejected: {error.base_message}.", jobs=jobs, is_refusal=True)
-    detail = error.message.removeprefix(error.base_message).lstrip(":; ")
+    detail = describe_detail(error)
     details = [detail] if detail else []
     if error.outcome_unknown:
         return Outcome(f"This may or may not have been done: {error.base_message}.", details, is_refusal=True)
     return Outcome(f"Rejected: {error.base_message}.", details, is_refusal=True)
 
 
-def refuse_outdated(news: str) -> Outcome:
+def describe_detail(error: CallError) -> str:
+    """Return what an error's message says after the fixed words of its class."""
+    return error.message.removeprefix(error.base_message).lstrip(":; ")
+
+
+def refuse_outdated(news: str, details: Iterable[str] = ()) -> Outcome:
     """Return the outcome of a form whose page no longer showed the truth."""
-    return Outcome(f"Nothing was done, because {news} since your page was loaded. Look at it again.", is_refusal=True)
+    return Outcome(f"Nothing was done, because {news} since your page was loaded. Look at it again.", list(details), is_refusal=True)

@@ -15,7 +15,7 @@ from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import read_body
 from shampoo_queue.server.safe_logging import report_internal_error
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.server.ui.forms import Action, Form, submit
+from shampoo_queue.server.ui.forms import Action, Form, describe_detail, submit
 from shampoo_queue.server.ui.outcomes import Outcomes
 from shampoo_queue.server.ui.rendering import HEADERS, HOME_PATH, Page, check_address, read_address, redirect, render
 from shampoo_queue.server.ui.sessions import SESSION_SECONDS, Sessions, clear_cookie
@@ -70,7 +70,8 @@ class Login:
             response = redirect(request, next_path)
             await self._sessions.start(request, response, user.token, user.identity.principal)
         except CallError as error:
-            return render(request, "sign_in.html", error, **values)
+            reason = describe_detail(error) if isinstance(error, Denied) else error.message
+            return render(request, "sign_in.html", error, refusal=reason or error.message, **values)
         return response
 
     async def _redeem(self, request: Request, code: str) -> str:

@@ -1,13 +1,12 @@
 """Show users' text safely: escape it, and reveal the characters that could hide or reorder it."""
 
-import json
 import re
 import unicodedata
 from functools import partial
 
 from markupsafe import Markup, escape
 
-from shampoo_queue.util.reading import BYTE_ORDER_MARK
+from shampoo_queue.util.json_text import lay_out
 from shampoo_queue.util.screen import render_output
 
 # Characters that Python considers printable but that render as nothing: fillers and variation selectors.
@@ -31,9 +30,6 @@ _EMOJI_OR_SPACING = re.compile(
     f"{_EMOJI.pattern}|[\u00a0\u2000-\u200a\u202f\u205f\u2800\u3000]|(?<=[\u0600-\u0dff])[\u200c\u200d]"
 )
 _MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
-# Matches one JSON token: a string, an empty object or array, a punctuation mark, or a number, boolean or null.
-_JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[{}\[\],:]|[^\s{}\[\],:]+')
-_MAX_INDENT = 20
 _CODE_POINT = re.compile(r"‹U\+(?!D[89A-F]..›)((?:10|[0-9A-F])?[0-9A-F]{4})›")  # any but a surrogate
 _CODE_SPAN = re.compile("``?([^`]+)``?")
 _DIFF_STYLES = {"diff --git ": "file", "+": "added", "-": "removed", "@@": "hunk"}
@@ -58,28 +54,11 @@ def format_untrusted_block(text: str) -> Markup:
     return escape(_reveal_invisible(text.replace("\r\n", "\n")))
 
 
-def indent_json(text: str) -> str:
-    """Indent a JSON object or array, and leave other text alone.
-
-    Only whitespace is changed. `json.dumps` would also rewrite numbers, such as 1.10 to 1.1.
-    """
-    try:
-        if not isinstance(json.loads(text.removeprefix(BYTE_ORDER_MARK)), dict | list):
-            return text
-    except ValueError, RecursionError:
-        return text
-    depth = 0
-    parts = []
-    for piece in _JSON_TOKEN.findall(text):
-        depth += (piece in ("{", "[")) - (piece in ("}", "]"))
-        new_line = "\n" + "  " * min(depth, _MAX_INDENT)
-        if piece in ("{", "[", ","):
-            parts.append(piece + new_line)
-        elif piece in ("}", "]"):
-            parts.append(new_line + piece)
-        else:
-            parts.append(": " if piece == ":" else piece)
-    return "".join(parts)
+def format_saved(text: str) -> Markup:
+    """Render a step, value or message. A string's paragraphs get a frame, so that they cannot pass for other fields."""
+    line, prose = Markup("{}{}\n"), Markup('<span class="paragraphs">{1}\n</span>')
+    parts = lay_out(text)
+    return Markup("").join((prose if part.is_prose else line).format(part.indent, format_untrusted_block(part.text)) for part in parts)
 
 
 def format_output(text: str) -> Markup:

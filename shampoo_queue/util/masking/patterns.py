@@ -34,7 +34,7 @@ _CODE = r"""
       | [a-z_.]++ (?: \(\) | [(\[] ["'] )   # a call or a lookup
     )
 """
-_QUOTED_VALUE = rf"""(?isx)
+_QUOTED_START = rf"""(?isx)
     (?P<name>
         (?! (?<=unexpected\ ) token: (?! \s*+ \\*+["'] [\w.+/-]{{16}} ) )   # a parser's token, unless it is long
         (?: (?:{NAME}) (?:\\*+["'])? \s*+ (?:=>|[:=])
@@ -42,10 +42,10 @@ _QUOTED_VALUE = rf"""(?isx)
         ) \s*+ (?P<list> \[ \s*+ )? b? (?P<quote> \\*+["'] )
     )
     (?! [^\w\\"']{{0,2}} (?P=quote) (?(list) \] ) )   # empty, or a symbol as in "Unexpected token: ';'"
-    .*? (?P<end>
-        (?(list) (?: (?<!\\) (?P=quote) \s*+ \] | \] [,;)}}]*+ \n ) | (?: (?<!\\) (?P=quote) | \n ) ) | \Z
-    )
     """
+_QUOTED_END = r"(?(list) (?: (?<!\\) (?P=quote) \s*+ \] | \] [,;)}]*+ \n ) | (?<!\\) (?P=quote) ) | \Z"
+_QUOTED_LINES = rf"{_QUOTED_START} .*? (?P<end> {_QUOTED_END} )"
+_QUOTED_VALUE = rf"{_QUOTED_START} .*? (?P<end> {_QUOTED_END} | (?(list) (?!) | \n ) )"
 _BARE_VALUE = rf"""(?ix)
     (?P<header>
         (?: authorization | cookie | (?<![\w/-]) (?!-) [\w-]*? (?:{HEADER}) )   # not /run/api-token or --tls-key
@@ -109,12 +109,13 @@ def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[
     return _mask(text, _PARAMETER, truncated=truncated, is_public=is_public)
 
 
-def mask_for_storage(text: str, *, truncated: bool = False) -> str:
+def mask_for_storage(text: str, *, truncated: bool = False, multiline: bool = False) -> str:
     """Like `mask_credentials`, but keep the query values whose names are not secret, and also `mask_environment`.
 
     A job's errors and log are all that its readers have to find a fault with, so they lose only credentials.
+    With ``multiline``, a quoted secret such as a private key goes on past the end of its line, to its closing quote.
     """
-    return _mask(mask_environment(text), _SECRET_PARAMETER, truncated=truncated)
+    return _mask(mask_environment(text), _SECRET_PARAMETER, truncated=truncated, multiline=multiline)
 
 
 def mask_start(text: str, max_length: int) -> str:
@@ -123,13 +124,13 @@ def mask_start(text: str, max_length: int) -> str:
     return mask_for_storage(text[:end], truncated=len(text) > end)[:max_length]
 
 
-def _mask(text: str, parameters: str, *, truncated: bool, is_public: Callable[[str], bool] | None = None) -> str:
+def _mask(text: str, parameters: str, *, truncated: bool, multiline: bool = False, is_public: Callable[[str], bool] | None = None) -> str:
     if "shp_" in text:
         text = TOKEN.sub(lambda match: f"{match[1] or 'shp_'}{MASK}", text)
     # Search for keywords first. Most text has none, and can skip the much slower `_QUOTED_VALUE` and `_BARE_VALUE`.
     has_secret_names = "_KEY" in text or _HINTS.search(text.lower())
     if has_secret_names:
-        text = re.sub(_QUOTED_VALUE, rf"\g<name>{MASK}\g<end>", text)
+        text = re.sub(_QUOTED_LINES if multiline else _QUOTED_VALUE, rf"\g<name>{MASK}\g<end>", text)
     if "/" in text:
         text = mask_userinfo(text, truncated=truncated)
     if "?" in text or "&" in text or "#" in text:
@@ -137,7 +138,7 @@ def _mask(text: str, parameters: str, *, truncated: bool, is_public: Callable[[s
     if has_secret_names:
         text = re.sub(_BARE_VALUE, rf"\g<header>\g<field>\g<number>\g<setting>\g<scheme>{MASK}", text)
     if "--" in text:
-        text = re.sub(_SECRET_OPTION, _mask_argument, text)
+        text = re.sub(_SECRET_OPTION, _mask_argument, text, flags=re.DOTALL if multiline else 0)
     if "curl" in text:
         text = re.sub(_CURL_COMMAND, lambda command: re.sub(_CURL_USER, _mask_argument, command[0]), text)
     if "@tcp" in text or "@unix" in text:

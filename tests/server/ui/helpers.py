@@ -81,7 +81,7 @@ def find_link(browser: Browser, path: str, text: str) -> str:
 
 
 def list_job_ids(browser: Browser, path: str) -> set[str]:
-    return set(re.findall(r'href="/ui/jobs/([0-9a-f-]{36})"', browser.get(path).text))
+    return set(re.findall(r'href="/ui/jobs/([0-9a-f-]{36})["?]', browser.get(path).text))
 
 
 def get_version(queue: Queue, lane_id: str) -> str:

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from shampoo_queue.contract import AttemptError
-from shampoo_queue.server.ui.untrusted import indent_json
+from shampoo_queue.util.json_text import indent_json
 from tests.server.ui.helpers import Browser, SignIn, check_page
 from tests.support.queue import Clock, Queue
 

@@ -1,5 +1,6 @@
 """`shampoo job`: listing jobs, and showing a job or its log."""
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -26,6 +27,7 @@ from shampoo_queue.operations.queries.records import STATUSES, JobListing
 from shampoo_queue.operations.queries.saved import read_saved
 from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.util.durations import format_duration
+from shampoo_queue.util.json_text import Part, lay_out
 from shampoo_queue.util.masking import mask_credentials
 
 # How long each read of `job log --follow` waits for output. A closed stdout is only noticed between reads.
@@ -115,7 +117,8 @@ def _fetch_jobs(queue: Shampoo, listing: JobListing, limit: int, cursor: str | N
 @job.command("show")
 @click.argument("job_id", callback=parse_full_id)
 @click.option("--payload", is_flag=True, help="Include the payload.")
-def job_show(job_id: str, payload: bool) -> None:
+@click.option("--unmasked", is_flag=True, help="Print its steps, values and messages as stored, with any credentials.")
+def job_show(job_id: str, payload: bool, unmasked: bool) -> None:
     """Show a job, its result, its attempts, its last five errors and its newest traceback.
 
     Its steps, values and messages follow in the order in which they were stored, whole, with credentials masked.
@@ -137,8 +140,8 @@ def job_show(job_id: str, payload: bool) -> None:
     if info.group:
         record["group_delayed_until"] = queue.ops.explain(job_id).group_delayed_until
     has_saved = info.steps or info.values or info.messages
-    saved = queue.execute(read_saved(queue.operator, job_id)).entries if has_saved else []
-    record["saved"] = [{"type": entry.type, "name": entry.name, "text": entry.text} for entry in saved]
+    saved = queue.execute(read_saved(queue.operator, job_id, unmasked=unmasked)).entries if has_saved else []
+    record["saved"] = [{"type": entry.type, "name": entry.name, "text": entry.text, "masked": entry.masked} for entry in saved]
     emit(record, _describe_record(record))
 
 
@@ -232,6 +235,21 @@ def _describe_snippet(entry: Mapping[str, Any], now: str) -> str:
     return "  ".join(parts)
 
 
+def _describe_saved(entry: Mapping[str, Any]) -> Iterator[RenderableType]:
+    """Yield an entry on one line, unless it has paragraphs. A bar marks those, so that they cannot pass for fields."""
+    yield render.line(f"{entry['type']} {entry['name']}", "bold red" if entry["type"] == "failed step" else "bold")
+    parts = lay_out(entry["text"])
+    if not any(part.is_prose for part in parts):
+        parts = [Part("", entry["text"])]
+    for part in parts:
+        if part.is_prose:
+            yield from (render.line(f"  {part.indent}| {line}") for line in re.split(r"\r?\n", part.text))
+        else:
+            yield render.line(f"  {part.indent}{part.text}")
+    if entry["masked"]:
+        yield render.line("a part is masked as ***, because it looks like a credential; --unmasked shows it", "yellow")
+
+
 def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
     yield describe_fields(record, omit=("errors", "attempt_log", "lane", "steps", "values", "messages", "saved"))
     for attempt in record.get("attempt_log", ()):
@@ -240,8 +258,7 @@ def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
     if record["saved"]:
         yield ""
     for entry in record["saved"]:
-        yield render.line(f"{entry['type']} {entry['name']}", "bold red" if entry["type"] == "failed step" else "bold")
-        yield render.line(f"  {entry['text']}")
+        yield from _describe_saved(entry)
     for error in record.get("errors", ()):
         heading = f"attempt {error['attempt']} failed at {error['at']}"
         if error["deferred"]:

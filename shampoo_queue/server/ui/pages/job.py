@@ -4,21 +4,23 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby, islice
 
+from starlette.datastructures import URL
 from starlette.responses import Response
 
 from shampoo_queue.contract import LogEntry, limit
-from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, NotFound
-from shampoo_queue.operations.jobs import logs, values
+from shampoo_queue.contract.errors import Denied, JobNotFound, NotFound
+from shampoo_queue.operations.jobs import logs
 from shampoo_queue.operations.queries import history, records, saved
 from shampoo_queue.operations.queries.triage import CANCEL_REASON
 from shampoo_queue.operations.reports import explain
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.filters import build_batch_url, format_job_count
-from shampoo_queue.server.ui.forms import Form, read_number, read_priority, read_text
+from shampoo_queue.server.ui.forms import Form, read_number, read_priority
 from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.pages.batches import is_batch
-from shampoo_queue.server.ui.rendering import Page, redirect
+from shampoo_queue.server.ui.pages.inbox import find_place
+from shampoo_queue.server.ui.rendering import Page, read_address, redirect
 
 _PAYLOAD_PREVIEW_BYTES = 16_384
 # Enough pages to read a log of the maximum size, even if each page is one entry short of full. Without a limit,
@@ -27,7 +29,6 @@ _MAX_LOG_PAGES = limit("log") // (limit("log_page") - limit("log_entry")) + 1
 _SAVED_ENTRIES = 100
 _SAVED_BYTES = 16_384  # of each entry on a job's page
 _SAVED_PREVIEW_BYTES = 512  # of each entry on the page that lists all
-_MESSAGE_FORMS = ("send", "answer", "answer-json")
 _HELD_BACK_REASONS = {
     "parent_failed": "another of its parents has failed",
     "batch_cancelled": "its batch is cancelled",
@@ -51,8 +52,11 @@ async def show_job(page: Page, job_id: str) -> Response:
     role = await page.user.verify()
     group_delayed = bool(explanation.group_delayed_until)
     latest = await page.user.run(history.job_history, job_id)
+    place = find_place(page, detail.job)
     return page.render(
         "job.html",
+        address=str(URL(read_address(page.request)).include_query_params(**place)),
+        place=place,
         now=detail.now,
         job=detail.job,
         detail=detail,
@@ -61,6 +65,7 @@ async def show_job(page: Page, job_id: str) -> Response:
         events=await page.user.run(history.job_history, job_id, cursor=before) if before else latest,
         # This is read after the job's version, so that no form has a version that is newer than what the page shows.
         saved=await page.user.run(saved.read_saved, job_id, last=_SAVED_ENTRIES, max_bytes=_SAVED_BYTES),
+        may_unmask=await choices.can_operate(page.user),
         may_still_run=choices.may_still_run(detail.job, latest.entries),
         before=before,
         actions=choices.list_job_actions(page.user, role, detail.job, group_delayed=group_delayed),
@@ -68,11 +73,18 @@ async def show_job(page: Page, job_id: str) -> Response:
 
 
 async def show_saved(page: Page, job_id: str) -> Response:
-    """Show the start of all of a job's steps, values and messages, or the whole of those with one name."""
+    """Show the start of all of a job's steps, values and messages, or the whole of those with one name.
+
+    Only someone who may answer the job can ask for them ``unmasked``.
+    """
     name = page.get("name") or ""
     max_bytes = limit("value") if name else _SAVED_PREVIEW_BYTES
-    entries = await page.user.run(saved.read_saved, job_id, name=name, max_bytes=max_bytes)
-    return page.render("saved.html", live=False, job_id=job_id, only=name, saved=entries)
+    unmasked = bool(name and page.get("unmasked"))
+    may_unmask = await choices.can_operate(page.user)
+    if unmasked and not may_unmask:
+        raise Denied("the text as stored requires a conductor's token with the ops:write scope")
+    entries = await page.user.run(saved.read_saved, job_id, name=name, max_bytes=max_bytes, unmasked=unmasked)
+    return page.render("saved.html", live=False, job_id=job_id, only=name, saved=entries, unmasked=unmasked, may_unmask=may_unmask)
 
 
 async def show_log(page: Page, job_id: str) -> Response:
@@ -123,22 +135,6 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
         await user.execute(user.controls.prioritize(job_id, priority, event=event))
         return Outcome(f"Priority set to {priority}.")
     raise NotFound
-
-
-async def send_message(page: Page, form: Form, job_id: str, action: str, event: str) -> Outcome:
-    """Send a message, unless the job has run or changed since the event in the form's address."""
-    version = read_number({"event": event}, "event")
-    if action not in _MESSAGE_FORMS or not version:
-        raise NotFound
-    text = read_text(form, "value")
-    if not text:
-        raise InvalidArgument("give the message's value as JSON, such as true, false or null")
-    name = form.get("message", "")
-    if action == "send":  # a person has typed the name
-        name = name.strip()
-    sent = await page.user.execute(page.user.controls.send(job_id, name, values.parse_typed(text), event=version))
-    details = [f"The job still waits for another message: {sent.waiting_for!r}."] if sent.waiting_for else []
-    return Outcome("The job already has this message." if sent.duplicate else "Message sent.", details)
 
 
 def add_dependents(outcome: Outcome, retried: int, held_back: Mapping[str, str]) -> Outcome:

@@ -71,8 +71,13 @@ async def show_jobs(page: Page) -> Response:
         has_more_errors=has_more_errors,
         linked_filters=page.read_filters(*_LINKED_FILTERS),
         bulk_actions=bulk_actions,
+        is_paused="kind" in filters and await _is_paused(page, filters["kind"]),
         **pages,
     )
+
+
+async def _is_paused(page: Page, kind: str) -> bool:
+    return any(row["kind"] == kind and row["paused"] for row in (await page.shared.run(count_jobs)).kinds)
 
 
 def _describe_order(filters: Mapping[str, str]) -> str:

@@ -1,36 +1,18 @@
-"""The pages that are one list: the inbox, schedules, workers and the history."""
+"""The pages that are one list: schedules, workers and the history."""
 
 from starlette.responses import Response
 
 from shampoo_queue.contract.errors import NotFound
 from shampoo_queue.operations import lanes, schedules
 from shampoo_queue.operations.jobs.workers import WORKER_STATUSES, list_workers
-from shampoo_queue.operations.queries import history, records
-from shampoo_queue.operations.queries.search import read_snippets
+from shampoo_queue.operations.queries import history
 from shampoo_queue.server.ui import choices
-from shampoo_queue.server.ui.addresses import PAGE_SIZE, describe_paging, read_typed_filters, to_arguments
+from shampoo_queue.server.ui.addresses import PAGE_SIZE, describe_paging, read_typed_filters
 from shampoo_queue.server.ui.forms import Form
 from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.rendering import Page
 
 _EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", "kind.")
-
-
-async def show_inbox(page: Page) -> Response:
-    """Show one page of the jobs that wait for a message, the longest wait first."""
-    filters = await read_typed_filters(page, "waiting_for", "kind", "project")
-    cursor = page.get("cursor")
-    listing = await page.shared.run(
-        records.list_jobs, waiting=True, brief=True, limit=PAGE_SIZE, cursor=cursor, **to_arguments(filters)
-    )
-    return page.render(
-        "inbox.html",
-        live=not cursor,
-        now=listing.now,
-        jobs=listing.entries,
-        snippets=await page.user.run(read_snippets, listing.entries),
-        **describe_paging(page, filters, listing.cursor),
-    )
 
 
 async def show_schedules(page: Page) -> Response:
