@@ -15,6 +15,7 @@ from benchmarks import (
     cost,
     database_peers,
     depth,
+    drain,
     lowering,
     outbox,
     pump,
@@ -25,13 +26,13 @@ from benchmarks import (
     startup,
     typed,
 )
-from benchmarks.harness import BenchmarkError, Options, Table, format_table
+from benchmarks.harness import BenchmarkError, Options
 from benchmarks.queues import QUEUES
 from benchmarks.width.run import measure_width
 
-BENCHMARKS: dict[str, Callable[[Options], Table | str]] = {
+BENCHMARKS: dict[str, Callable[[Options], report.Results]] = {
+    "drain": drain.measure_drain,
     "peers": comparison.measure_peers,
-    "ratios": comparison.measure_ratios,
     "production": comparison.measure_production,
     "latency": comparison.measure_latency,
     "memory": comparison.measure_memory,
@@ -61,13 +62,15 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--queues", nargs="+", choices=names, default=names, help="default: all")
     parser.add_argument("--server", default="redis-server", help="server binary (default: %(default)s)")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplier for job counts (default: 1)")
-    parser.add_argument("--rounds", type=int, help="repetitions of timed measurements (default: 3; 6 for ratios)")
-    parser.add_argument("--baseline", type=Path, help="checkout that `startup` and `transactions` compare with")
+    parser.add_argument("--rounds", type=int, help="repetitions of timed measurements (default: 3; 15 for drain)")
+    parser.add_argument("--baseline", type=Path, help="checkout that drain, startup and transactions compare with")
     parser.add_argument("--rows", default="", metavar="REGEX", help="rows of `width`, such as 'batch.*HTTP'")
-    parser.add_argument("--publish", action="store_true", help="write the results to docs/performance.md")
+    parser.add_argument("--publish", action="store_true", help="write the results into docs/")
     args = parser.parse_args(argv)
     if args.publish and "shampoo" not in args.queues:
         parser.error("--publish compares other queues with shampoo; add it to --queues")
+    if args.publish and args.baseline and args.benchmark != "drain":
+        parser.error("--publish describes only this version; leave out --baseline")
     if args.publish and args.rows:
         parser.error("--publish writes the whole table; leave out --rows")
     binary = os.path.abspath(args.server) if os.sep in args.server else args.server
@@ -75,11 +78,11 @@ def main(argv: list[str] | None = None) -> None:
     peers = [name for name in args.queues if name not in QUEUES]
     try:
         for name in [args.benchmark] if args.benchmark else BENCHMARKS:
-            rounds = args.rounds or (6 if name == "ratios" else 3)
+            rounds = args.rounds or (15 if name == "drain" else 3)
             options = Options(binary, queues, args.scale, rounds, args.baseline, args.rows, peers)
             conditions = report.describe_run(options)
             table = BENCHMARKS[name](options)
-            print(f"## {name}\n\n{format_table(table)}\n")
+            print(f"## {name}\n\n{report.format_results(table)}\n")
             print(f"Results of {conditions.environment} {conditions.settings}\n", flush=True)
             if args.publish:
                 report.publish(name, table, conditions)

@@ -36,11 +36,9 @@ class _Meter:
         self.cpu_us += server.read_cpu_us() - cpu_us
         self.longest_ms = max(self.longest_ms, server.read_longest_command_ms())
 
-    def compare(self, plain: _Meter, jobs: int) -> Row:
-        """Return the rates of this step and of the same step without a batch. A ratio below 1 means slower."""
+    def compare(self, plain: _Meter) -> Row:
+        """Compare this step with the same step without a batch. A ratio below 1 means slower."""
         return {
-            "plain jobs/s": jobs / plain.seconds,
-            "batch jobs/s": jobs / self.seconds,
             "ratio": plain.seconds / self.seconds,
             "ratio by server CPU": plain.cpu_us / self.cpu_us,
             "plain longest ms": plain.longest_ms,
@@ -107,9 +105,9 @@ def measure_batches(options: Options) -> Table:
             for site in (plain, drained):
                 site.drain(kind, per_turn, site.draining)
         return {
-            "load with create_many": drained.loading.compare(plain.loading, jobs),
-            "load as batch create does": cancelled.loading.compare(plain.loading, jobs),
-            "drain": drained.draining.compare(plain.draining, jobs),
+            "load with create_many": drained.loading.compare(plain.loading),
+            "load as batch create does": cancelled.loading.compare(plain.loading),
+            "drain": drained.draining.compare(plain.draining),
             "end, and run a follow-up": _end(drained),
             "claim behind a cancelled batch": _claim_behind(cancelled, cancelled_id),
             "cancel": _cancel(cancelled, cancelled_id, jobs),
@@ -146,7 +144,7 @@ def _cancel(site: _Site, batch_id: str, jobs: int) -> Row:
         batch = site.producer.batch_cancel(batch_id)
     if (batch.failed, batch.deleted_failures) != (jobs, 0):
         raise BenchmarkError(f"expected {jobs} cancelled jobs that are still stored: {batch}")
-    return {"batch jobs/s": jobs / meter.seconds, "batch longest ms": meter.longest_ms}
+    return {"jobs/s": jobs / meter.seconds, "batch longest ms": meter.longest_ms}
 
 
 def _delete(site: _Site, batch_id: str) -> Row:

@@ -1,18 +1,13 @@
-"""Throughput, latency and memory, measured the same way for every queue."""
+"""Creation, latency and memory, measured the same way for every queue."""
 
-import random
 import statistics
 import sys
 import time
-from collections.abc import Callable
-from dataclasses import replace
-from operator import itemgetter, truediv
+from collections.abc import Callable, Mapping
 
 from benchmarks.harness import Options, Row, Table, choose_cores, median_row, on_core, run_relay, run_server
-from benchmarks.queues import QUEUES, Deployment, Queue, RunningWorker
+from benchmarks.queues import QUEUES, Deployment, Queue
 
-OURS = ("shampoo", "shampoo-async")
-RIVALS = ("bullmq", "dramatiq", "blitzq")
 WARM_UP_JOBS = 5
 ACKNOWLEDGE_SECONDS = 1.0
 JOB_SECONDS = 0.005
@@ -20,79 +15,29 @@ ROUND_TRIP_SECONDS = 0.001
 
 
 def measure_peers(options: Options) -> Table:
-    """Measure throughput and latency."""
-    tables = [measure(options) for measure in (measure_drain, measure_unpinned, measure_production, measure_latency)]
+    """Measure the rates of creating jobs and of running jobs that wait, and the latency."""
+    tables = [measure(options) for measure in (measure_creation, measure_production, measure_latency)]
     return {
         name: {column: value for table in tables for column, value in table[name].items()} for name in options.queues
     }
 
 
-def measure_drain(options: Options) -> Table:
-    """Measure the rate at which one worker process drains a backlog, while it and the server each have a core."""
-    server_core, worker_core = choose_cores()
-
-    def measure(deployment: Deployment) -> Row:
-        jobs = options.scaled(20_000 * deployment.queue.job_share)
-        deployment.fill(jobs)
-        cpu_before = deployment.server.read_cpu_us()
-        with deployment.run_worker(jobs, core=worker_core) as worker:
-            rate = _wait_for_rate(worker)
-            return {"drain/s": rate, "server µs per drained job": (deployment.server.read_cpu_us() - cpu_before) / jobs}
-
-    return _run_rounds(
-        options, options.rounds, measure, median_row, score=itemgetter("drain/s"), server_core=server_core
-    )
-
-
-def measure_ratios(options: Options) -> Table:
-    """Measure our drain rates as multiples of those of the `RIVALS`. The server and the worker each have a core."""
-    server_core, worker_core = choose_cores()
-
-    def measure(deployment: Deployment) -> float:
-        jobs = options.scaled(40_000 * deployment.queue.job_share)
-        deployment.fill(jobs)
-        with deployment.run_worker(jobs, core=worker_core) as worker:
-            return _wait_for_rate(worker)
-
-    chosen = replace(options, queues=[name for name in OURS + RIVALS if name in options.queues])
-    return compare_rounds(
-        _run_rounds(chosen, options.rounds, measure, list[float], score=statistics.median, server_core=server_core)
-    )
-
-
-def compare_rounds(rates: dict[str, list[float]]) -> Table:
-    """Return each queue's median rate, and for ours the median ratio to each rival's rate in the same round.
-
-    The machine's speed drifts between rounds, and a ratio within one round cancels most of that.
-    """
-    table = {}
-    for name, rounds in rates.items():
-        row = {"drain/s": statistics.median(rounds)}
-        for rival in RIVALS:
-            if name in OURS and rival in rates:
-                row[f"x {QUEUES[rival].title}"] = statistics.median(map(truediv, rounds, rates[rival], strict=False))
-        table[QUEUES[name].label] = row
-    return table
-
-
-def measure_unpinned(options: Options) -> Table:
-    """Measure the rates of creating jobs and of draining them, while the system chooses the cores."""
+def measure_creation(options: Options) -> Table:
+    """Measure the rates of creating jobs one by one, and in bulk."""
 
     def measure(deployment: Deployment) -> Row:
         share = deployment.queue.job_share
-        single_jobs, fill_jobs = options.scaled(5_000 * share), options.scaled(15_000 * share)
+        single_jobs, bulk_jobs = options.scaled(5_000 * share), options.scaled(15_000 * share)
         row = {"create/s": single_jobs / deployment.produce("single", single_jobs)}
-        fill_seconds = deployment.fill(fill_jobs)
         if deployment.queue.has_bulk:
-            row["bulk create/s"] = fill_jobs / fill_seconds
-        with deployment.run_worker(single_jobs + fill_jobs) as worker:
-            return {"unpinned drain/s": _wait_for_rate(worker)} | row
+            row["bulk create/s"] = bulk_jobs / deployment.produce("bulk", bulk_jobs)
+        return row
 
-    return _run_rounds(options, options.rounds, measure, median_row, score=itemgetter("unpinned drain/s"))
+    return run_rounds(options, options.rounds, measure, median_row)
 
 
 def measure_production(options: Options) -> Table:
-    """Like `measure_drain`, with jobs that wait for 5 ms, and a server that is 1 ms away."""
+    """Measure the rate of jobs that wait for 5 ms, with a server that is 1 ms away. Each has a core."""
     server_core, worker_core = choose_cores()
 
     def measure(deployment: Deployment) -> Row:
@@ -102,16 +47,9 @@ def measure_production(options: Options) -> Table:
             run_relay(deployment.server, ROUND_TRIP_SECONDS, server_core) as url,
             deployment.run_worker(jobs, core=worker_core, url=url, job_seconds=JOB_SECONDS) as worker,
         ):
-            return {"5 ms jobs/s": _wait_for_rate(worker)}
+            return {"5 ms jobs/s": worker.wait_for_rate()}
 
-    return _run_rounds(options, options.rounds, measure, median_row, server_core=server_core)
-
-
-def _wait_for_rate(worker: RunningWorker) -> float:
-    """Return the jobs per second in the second half of a backlog, when the worker has warmed up."""
-    samples = worker.wait_for_samples()
-    warm = samples[len(samples) // 2 :]
-    return (len(warm) - 1) / (warm[-1].started_at - warm[0].started_at)
+    return run_rounds(options, options.rounds, measure, median_row, server_core=server_core)
 
 
 def measure_latency(options: Options) -> Table:
@@ -129,7 +67,7 @@ def measure_latency(options: Options) -> Table:
         percentiles = statistics.quantiles((ms for samples in rounds for ms in samples), n=100, method="inclusive")
         return {f"p{rank} ms": percentiles[rank - 1] for rank in (50, 95)}
 
-    return _run_rounds(options, options.rounds, measure, summarize, score=lambda row: -row["p50 ms"])
+    return run_rounds(options, options.rounds, measure, summarize, score=lambda row: -row["p50 ms"])
 
 
 def measure_memory(options: Options) -> Table:
@@ -149,10 +87,10 @@ def measure_memory(options: Options) -> Table:
         finished = server.read_memory_bytes()
         return {"bytes per queued job": (queued - empty) / jobs, "bytes per finished job": (finished - empty) / jobs}
 
-    return _run_rounds(options, 1, measure, median_row, keep_finished=True)
+    return run_rounds(options, 1, measure, median_row, keep_finished=True)
 
 
-def _run_rounds[T, S](
+def run_rounds[T, S](
     options: Options,
     rounds: int,
     measure: Callable[[Deployment], T],
@@ -161,17 +99,17 @@ def _run_rounds[T, S](
     score: Callable[[S], float] | None = None,
     keep_finished: bool = False,
     server_core: int | None = None,
+    queues: Mapping[str, Queue] | None = None,
 ) -> dict[str, S]:
-    """Measure each queue once per round on a new server. Shuffling spreads machine noise evenly.
+    """Measure each queue once per round on a new server. The order is reversed in every other round.
 
     With ``score``, each variant of a queue is measured, and the one whose summary scores highest is reported.
     """
     results: dict[tuple[str, Queue], list[T]] = {}
-    for name in options.queues:
-        variants = QUEUES[name].list_variants() if score else [QUEUES[name]]
-        results |= {(name, queue): [] for queue in variants}
+    for name, queue in (queues or {name: QUEUES[name] for name in options.queues}).items():
+        results |= {(name, variant): [] for variant in (queue.list_variants() if score else [queue])}
     for number in range(1, rounds + 1):
-        for name, queue in random.sample(list(results), len(results)):
+        for name, queue in results if number % 2 else reversed(results):
             print(f"round {number}/{rounds}: {name}", file=sys.stderr)
             with run_server(*on_core(server_core, [options.server])) as server:
                 results[name, queue].append(measure(Deployment(queue, server, keep_finished=keep_finished)))

@@ -205,10 +205,8 @@ def median_row(rows: Sequence[Row]) -> Row:
     return {column: statistics.median(row[column] for row in rows) for column in rows[0]}
 
 
-def format_table(table: Table | str) -> str:
-    """Format results as an aligned Markdown table, with a dash where a row lacks a column. Text stays as it is."""
-    if isinstance(table, str):
-        return table
+def format_table(table: Table) -> str:
+    """Format results as an aligned Markdown table, with a dash where a row lacks a column."""
     columns = list(dict.fromkeys(column for row in table.values() for column in row))
     rows = [[label, *(format_number(row.get(column)) for column in columns)] for label, row in table.items()]
     return format_cells(columns, rows)

@@ -30,14 +30,14 @@ class Queue:
     title: str = "shampoo_queue"
     setup: str = ""
     job_share: float = 1.0  # slower queues get fewer jobs, so that each is timed for a few seconds
-    charted: bool = True
+    checkout: Path | None = None  # of another version of shampoo_queue
     threaded_worker: str | None = None  # with 8 threads, for jobs that wait, if `worker` has fewer
     tries_threads: bool = False  # whether no-op jobs also run on `threaded_worker`, and the better result counts
 
     @property
     def label(self) -> str:
         """The heading of the queue's row in a table."""
-        return f"{self.title} {self.version}, {self.setup}"
+        return f"baseline, {self.setup}" if self.checkout else f"{self.title} {self.version}, {self.setup}"
 
     def list_variants(self) -> list[Queue]:
         """Return the setups to measure with no-op jobs."""
@@ -56,7 +56,6 @@ class Queue:
 
 _APP = "python with_shampoo_app.py"
 _WORK = "python -m shampoo_queue.cli work with_shampoo_app:app"
-_RAW = "python with_shampoo.py"
 _CELERY = (
     "celery -q -A with_celery worker --prefetch-multiplier 100 -l ERROR"
     " --without-gossip --without-mingle --without-heartbeat"
@@ -67,8 +66,6 @@ _HUEY = "huey_consumer with_huey.huey -q"
 QUEUES = {
     "shampoo": Queue(_APP, _WORK, has_bulk=True, setup="8 threads"),
     "shampoo-async": Queue(_APP, f"env BENCH_ASYNC=1 {_WORK}", has_bulk=True, setup="200 tasks"),
-    "shampoo-raw": Queue(_RAW, f"{_RAW} threads", has_bulk=True, setup="raw API, 8 threads"),
-    "shampoo-raw-async": Queue(_RAW, f"{_RAW} async", has_bulk=True, setup="raw API, 200 tasks", charted=False),
     "blitzq": Queue(
         "python with_blitzq.py",
         "python with_blitzq.py work",
@@ -183,6 +180,12 @@ class RunningWorker:
         self.process.wait_for(path.exists, WORKER_TIMEOUT_SECONDS)
         return sorted(map(Sample._make, json.loads(path.read_text())), key=lambda sample: sample.started_at)
 
+    def wait_for_rate(self) -> float:
+        """Return the jobs per second in the second half of a backlog, when the worker has warmed up."""
+        samples = self.wait_for_samples()
+        warm = samples[len(samples) // 2 :]
+        return (len(warm) - 1) / (warm[-1].started_at - warm[0].started_at)
+
 
 class Deployment:
     """One queue on one server.
@@ -200,6 +203,8 @@ class Deployment:
             "BENCH_OUTPUT": str(server.directory),
             "BENCH_KEEP_FINISHED": "1" if keep_finished else "",
         }
+        if queue.checkout:
+            self._env["PYTHONPATH"] = str(queue.checkout)
 
     def produce(self, mode: Literal["single", "bulk", "spaced"], jobs: int) -> float:
         """Create jobs in a new process and return the seconds it took, excluding start-up."""

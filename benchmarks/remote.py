@@ -29,4 +29,4 @@ def measure_http(options: Options) -> Table:
 
 def _compare(direct: App, http: App, kind: str, jobs: int) -> Row:
     direct_rate, http_rate = drain(direct, kind, jobs), drain(http, kind, jobs)
-    return {"direct drain/s": direct_rate, "HTTP drain/s": http_rate, "ratio": http_rate / direct_rate}
+    return {"ratio": http_rate / direct_rate}

@@ -1,22 +1,25 @@
-"""Write results into ``docs/performance.md``, and draw the chart that it and the README show."""
+"""Write results into the pages of the manual, and draw the chart of the drain."""
 
 import math
 import os
 import platform
 import re
-import statistics
 import subprocess
 from collections.abc import Iterator
 from datetime import date
 from html import escape
 from typing import NamedTuple
 
-from benchmarks.harness import Options, Table, format_number, format_table, run_server
-from benchmarks.queues import HERE, QUEUES
+from benchmarks.drain import RATE, Drains
+from benchmarks.harness import Options, Table, format_number, format_table, median_row, run_server
+from benchmarks.queues import HERE, QUEUES, Queue
 from shampoo_queue import __version__
 
 DOCS = HERE.parent / "docs"
+PAGES = ("performance.md", "reference/benchmarks.md")
 MEMORY_TOLERANCE = 0.02  # our setups share a row if their memory differs by less than this
+
+type Results = Table | Drains | str
 
 
 class Conditions(NamedTuple):
@@ -27,11 +30,10 @@ class Conditions(NamedTuple):
 
 
 class Metric(NamedTuple):
-    """A column of the comparison that gets a panel in the chart."""
+    """A column of the comparison in which faster peers are named."""
 
     column: str
     title: str
-    unit: str
     lower_is_better: bool = False
 
     def rank(self, table: Table) -> dict[str, float]:
@@ -41,15 +43,13 @@ class Metric(NamedTuple):
 
 
 METRICS = (
-    Metric("drain/s", "Drain a backlog", "jobs per second in one worker process"),
-    Metric("p50 ms", "Create-to-start latency", "median milliseconds on an idle queue", lower_is_better=True),
-    Metric("create/s", "Create one by one", "jobs per second"),
-    Metric("bulk create/s", "Create in bulk", "jobs per second, for queues with a bulk call"),
+    Metric("p50 ms", "Create-to-start latency", lower_is_better=True),
+    Metric("create/s", "Create one by one"),
+    Metric("bulk create/s", "Create in bulk"),
 )
 
-PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH = 480, 225, 180
+CHART_WIDTH, LABEL_WIDTH, BAR_WIDTH = 640, 225, 320
 MARGIN, HEADING_HEIGHT, ROW_HEIGHT = 20, 46, 23
-OUTLIER_FACTOR = 10  # a latency this far above the median is cut off, or it would flatten the other bars
 # The chart has its own background, because a page's theme need not match the system's.
 STYLE = """
 text { font: 13px Helvetica, Arial, sans-serif; fill: #1f2328 } .title { font-size: 15px; font-weight: bold }
@@ -76,27 +76,35 @@ def describe_run(options: Options) -> Conditions:
     return Conditions(environment, settings)
 
 
-def publish(benchmark: str, table: Table | str, conditions: Conditions) -> None:
-    """Replace the text between the benchmark's markers, if the page has them, and record where it was measured."""
-    path = DOCS / "performance.md"
-    page = path.read_text("utf-8")
-    if f"<!-- results: {benchmark} -->" not in page:
-        return
-    if benchmark == "memory" and isinstance(table, dict):
-        table = _summarize_memory(table)
-    results = format_table(table)
-    settings = conditions.settings
-    if benchmark == "peers" and isinstance(table, dict):
-        charted = {name: row for name, row in table.items() if QUEUES[name].charted}
-        (DOCS / "images" / "benchmarks.svg").write_text("\n".join(_draw_chart(charted)) + "\n", "utf-8")
-        rows = {QUEUES[name].label: row for name, row in table.items()}
-        results = f"{format_table(rows)}\n\n{_list_losses(table)}"
-        if "bullmq" in table:
-            settings += f" BullMQ ran on Node {_read_output('node', '--version')}."
-    page = _replace_section(page, benchmark, f"{results}\n\n{settings}")
-    environments = _read_environments(page) | {benchmark: conditions.environment}
-    page = _replace_section(page, "environment", _list_environments(environments))
-    path.write_text(page, "utf-8")
+def format_results(results: Results) -> str:
+    """Return a benchmark's results as Markdown."""
+    return format_table(results) if isinstance(results, dict) else str(results)
+
+
+def publish(benchmark: str, results: Results, conditions: Conditions) -> None:
+    """Replace the text between the benchmark's markers, if a page has them, and record where it was measured."""
+    for path in (DOCS / name for name in PAGES):
+        page = path.read_text("utf-8")
+        if f"<!-- results: {benchmark} -->" in page:
+            page = _replace_section(page, benchmark, f"{_prepare(benchmark, results)}\n\n{conditions.settings}")
+            environments = _read_environments(page) | {benchmark: conditions.environment}
+            path.write_text(_replace_section(page, "environment", _list_environments(environments)), "utf-8")
+
+
+def _prepare(benchmark: str, results: Results) -> str:
+    """Return the results as the manual shows them. For the drain, also write its chart."""
+    if isinstance(results, Drains):
+        rounds = {queue: rows for queue, rows in results.rounds.items() if not queue.checkout}
+        rates = {queue: median_row(rows)[RATE] for queue, rows in rounds.items()}
+        (DOCS / "images" / "benchmarks.svg").write_text("\n".join(_draw_chart(rates)) + "\n", "utf-8")
+        node = f"\n\nBullMQ ran on Node {_read_output('node', '--version')}." if QUEUES["bullmq"] in rounds else ""
+        return f"{Drains(rounds)}{node}"
+    if benchmark == "memory" and isinstance(results, dict):
+        return format_table(_summarize_memory(results))
+    if benchmark == "peers" and isinstance(results, dict):
+        rows = {QUEUES[name].label: row for name, row in results.items()}
+        return f"{format_table(rows)}\n\n{_list_losses(results)}"
+    return format_results(results)
 
 
 def _replace_section(page: str, name: str, text: str) -> str:
@@ -144,35 +152,21 @@ def _list_losses(table: Table) -> str:
     return "\n".join(lines)
 
 
-def _draw_chart(table: Table) -> Iterator[str]:
-    panel_height = HEADING_HEIGHT + ROW_HEIGHT * len(table) + MARGIN
-    width, height = MARGIN + 2 * PANEL_WIDTH, MARGIN + 2 * panel_height
+def _draw_chart(rates: dict[Queue, float]) -> Iterator[str]:
+    width, height = CHART_WIDTH, 2 * MARGIN + HEADING_HEIGHT + ROW_HEIGHT * len(rates)
     yield f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}">'
-    yield f"<title>Throughput and latency of Redis queues</title><style>{STYLE}</style>"
+    yield f"<title>Drain rates of Redis queues</title><style>{STYLE}</style>"
     yield '<rect class="background" width="100%" height="100%" rx="8"/>'
-    for index, metric in enumerate(METRICS):
-        row, column = divmod(index, 2)
-        yield f'<g transform="translate({MARGIN + column * PANEL_WIDTH} {MARGIN + row * panel_height})">'
-        yield from _draw_panel(metric, metric.rank(table))
-        yield "</g>"
-    yield "</svg>"
-
-
-def _draw_panel(metric: Metric, values: dict[str, float]) -> Iterator[str]:
-    yield f'<text class="title" y="14">{metric.title}</text>'
-    yield f'<text class="note" y="33">{metric.unit}; {"lower" if metric.lower_is_better else "higher"} is better</text>'
-    cutoff = OUTLIER_FACTOR * statistics.median(values.values())
-    full_scale = max(value for value in values.values() if value <= cutoff or not metric.lower_is_better)
-    for index, (name, value) in enumerate(values.items()):
-        queue = QUEUES[name]
+    yield f'<g transform="translate({MARGIN} {MARGIN})">'
+    yield '<text class="title" y="14">Drain a backlog</text>'
+    yield '<text class="note" y="33">jobs per second in one worker process; higher is better</text>'
+    for index, (queue, rate) in enumerate(sorted(rates.items(), key=lambda item: -item[1])):
         style, label = ("peer", queue.title) if queue.requirements else ("ours", f"{queue.title}, {queue.setup}")
-        top, length = HEADING_HEIGHT + index * ROW_HEIGHT, max(1, round(BAR_WIDTH * min(1, value / full_scale)))
+        top, length = HEADING_HEIGHT + index * ROW_HEIGHT, max(1, round(BAR_WIDTH * rate / max(rates.values())))
         yield f'<text x="{LABEL_WIDTH - 8}" y="{top + 13}" text-anchor="end">{escape(label)}</text>'
         yield f'<rect class="{style}" x="{LABEL_WIDTH}" y="{top}" width="{length}" height="17" rx="2"/>'
-        yield f'<text x="{LABEL_WIDTH + length + 6}" y="{top + 13}">{format_number(value)}</text>'
-        if value > full_scale:
-            yield f'<path class="background" d="M{LABEL_WIDTH + length - 20} {top}h6l-6 17h-6z"/>'
-            yield f'<text x="{LABEL_WIDTH + 6}" y="{top + 13}">off the scale</text>'
+        yield f'<text x="{LABEL_WIDTH + length + 6}" y="{top + 13}">{format_number(rate)}</text>'
+    yield "</g></svg>"
 
 
 def _read_output(*command: str) -> str:

@@ -99,9 +99,14 @@ def measure_startup(options: Options) -> Table:
             for name, arguments in AGAINST_BASELINE.items():
                 row = _compare(shampoo, arguments, baseline, arguments, pairs)
                 instructions = shampoo.count_instructions(*arguments)
-                row["million instructions"] = instructions / 1e6
-                row["instruction ratio"] = instructions / baseline.count_instructions(*arguments)
-                table[f"{name}, against the baseline"] = row
+                table[name] = {
+                    "CPU ms": row["CPU ms"],
+                    "wall ms": row["wall ms"],
+                    "million instructions": instructions / 1e6,
+                }
+                if options.baseline:
+                    ratio = instructions / baseline.count_instructions(*arguments)
+                    table[f"{name}, against the baseline"] = row | {"instruction ratio": ratio}
     return table
 
 

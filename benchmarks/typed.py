@@ -41,7 +41,7 @@ def measure_typed(options: Options) -> Table:
 
 def _compare(app: App, mode: str, jobs: int) -> Row:
     raw_rate, typed_rate = drain(app, f"raw-{mode}", jobs), drain(app, f"typed-{mode}", jobs)
-    return {"raw drain/s": raw_rate, "typed drain/s": typed_rate, "ratio": typed_rate / raw_rate}
+    return {"ratio": typed_rate / raw_rate}
 
 
 def drain(app: App, kind: str, jobs: int) -> float:

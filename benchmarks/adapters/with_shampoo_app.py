@@ -2,8 +2,7 @@
 
 import os
 
-from common import URL, handle, handle_async, produce
-from with_shampoo import limit_retention
+from common import KEEP_FINISHED, URL, handle, handle_async, produce
 
 from shampoo_queue import App
 
@@ -24,5 +23,7 @@ else:
 
 if __name__ == "__main__":
     app.queue.registry.add_principal("bench", conductor=True, grants=["bench"])
-    limit_retention(app.queue)
+    if not KEEP_FINISHED:  # the warm-up reaches these limits, so each measured job costs a deletion, as after long use
+        app.queue.ops.change_setting("keep_jobs", 1_000)
+        app.queue.ops.change_setting("keep_history", 1_000)
     produce(noop.enqueue, lambda payloads: noop.enqueue_many([(text,) for text in payloads]))

@@ -1,15 +1,17 @@
 """Smoke tests of ``python -m benchmarks`` at a tiny scale, without installing peers."""
 
 import re
-import shutil
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 from xml.etree import ElementTree
 
 import pytest
 
 from benchmarks import comparison, report
 from benchmarks.__main__ import BENCHMARKS, main
+from benchmarks.drain import Drains
 from benchmarks.harness import Options, Row, median_row
 from benchmarks.queues import QUEUES, Deployment, Queue
 from benchmarks.width.features import FEATURES
@@ -27,8 +29,8 @@ def run(benchmark: str, queue: str) -> None:
 @pytest.mark.parametrize(
     "benchmark, queue, column",
     [
-        ("peers", "shampoo", "drain/s"),
-        ("ratios", "shampoo", "drain/s"),
+        ("drain", "shampoo", "drain/s"),
+        ("peers", "shampoo", "create/s"),
         ("production", "shampoo", "5 ms jobs/s"),
         ("latency", "shampoo-async", "p50 ms"),
         ("memory", "shampoo", "bytes per finished job"),
@@ -41,7 +43,7 @@ def run(benchmark: str, queue: str) -> None:
         ("resume", "shampoo", "server CPU µs"),
         ("workflows", "shampoo", "child µs"),
         ("typed", "shampoo", "ratio"),
-        ("startup", "shampoo", "CPU ratio"),
+        ("startup", "shampoo", "million instructions"),
         ("commands", "shampoo", "Git commands a task"),
     ],
 )
@@ -53,13 +55,12 @@ def test_benchmark_prints_a_table(benchmark: str, queue: str, column: str, capsy
 
 
 @pytest.mark.slow
-def test_transactions_benchmark_compares_each_adapter_with_the_baseline(page: Path) -> None:
+def test_transactions_benchmark_compares_each_adapter_with_the_baseline(capsys: pytest.CaptureFixture[str]) -> None:
     options = ["--queues", "shampoo", "--server", valkey(), "--scale", "0.002", "--rounds", "1"]
-    main(["transactions", *options, "--baseline", str(ROOT), "--publish"])
-    _, results = page.read_text("utf-8").split("<!-- results: transactions -->")
+    main(["transactions", *options, "--baseline", str(ROOT)])
+    results = capsys.readouterr().out
     for adapter in ("SQLAlchemy", "Django"):
         assert re.search(rf"shampoo_queue, {adapter}( \| +-?[\d.,]+){{3}} \|\n", results)
-    assert "--scale 0.002" in results.partition("<!-- end -->")[0]
 
 
 @pytest.mark.slow
@@ -90,28 +91,34 @@ def test_width_benchmark_publishes_a_row_for_each_feature(page: Path, monkeypatc
 
 @pytest.fixture
 def page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A copy of the page, to which results are published."""
-    copy = Path(shutil.copy(report.DOCS / "performance.md", tmp_path))
+    """The pages as one file, to which results are published."""
+    copy = tmp_path / "results.md"
+    copy.write_text("".join((report.DOCS / name).read_text("utf-8") for name in report.PAGES), "utf-8")
     (tmp_path / "images").mkdir()
     monkeypatch.setattr(report, "DOCS", tmp_path)
+    monkeypatch.setattr(report, "PAGES", [copy.name])
     return copy
 
 
-def test_publishing_replaces_results_and_names_faster_peers(page: Path, tmp_path: Path) -> None:
-    row = {"create/s": 100.0, "drain/s": 100.0, "p50 ms": 1.0}
+def test_each_table_stands_on_one_page(page: Path) -> None:
+    tables = re.findall("<!-- results: (?!environment)(.*) -->", page.read_text("utf-8"))
+    assert sorted(tables) == sorted(BENCHMARKS.keys() - {"production", "latency"})
+
+
+def test_publishing_replaces_results_and_names_faster_peers(page: Path) -> None:
+    row = {"create/s": 100.0, "p50 ms": 1.0}
     table = dict.fromkeys(QUEUES, row) | {"shampoo": row | {"bulk create/s": 1234}, "huey": row | {"p50 ms": 0.5}}
     for settings in ("First run.", "Second run."):
         report.publish("peers", table, report.Conditions("commit A.", settings))
     text = page.read_text("utf-8")
     assert (text.count("First run."), text.count("Second run.")) == (0, 1)
     assert "latency:** Huey (2.00 times as fast)\n" in text
-    assert {"Docket", "1,230"} <= set(ElementTree.parse(tmp_path / "images/benchmarks.svg").getroot().itertext())
 
 
 def test_each_commit_is_stated_once_with_the_benchmarks_that_ran_on_it(page: Path) -> None:
     def publish(benchmark: str, commit: str) -> list[str]:
         report.publish(benchmark, {"threads": {"ratio": 1}}, report.Conditions(f"commit {commit}.", ""))
-        return re.findall(r"commit [AB]\..*", page.read_text("utf-8"))
+        return sorted(set(re.findall(r"commit [AB]\..*", page.read_text("utf-8"))))
 
     assert publish("latency", "A") == []  # it has no table of its own
     publish("http", "A")
@@ -119,27 +126,28 @@ def test_each_commit_is_stated_once_with_the_benchmarks_that_ran_on_it(page: Pat
     assert publish("http", "B") == ["commit B. (Benchmarks: http, typed.)"]
 
 
-def test_memory_is_published_in_whole_bytes_and_our_equal_setups_share_a_row(page: Path) -> None:
-    sizes = {"shampoo": 915.2, "shampoo-raw": 907, "shampoo-async": 1312, "rq": 915, "celery": 0.0364, "huey": -0.2}
+@pytest.mark.parametrize(("size", "own_row"), [(907, {}), (1312, {"shampoo_queue, 200 tasks": "1,310"})])
+def test_memory_is_published_in_whole_bytes_and_our_equal_setups_share_a_row(
+    page: Path, size: int, own_row: Any
+) -> None:
+    sizes = {"shampoo": 915.2, "shampoo-async": size, "rq": 915, "celery": 0.0364, "huey": -0.2}
     report.publish("memory", {name: {"bytes": size} for name, size in sizes.items()}, report.Conditions("A.", ""))
 
     table = page.read_text("utf-8").partition("<!-- results: memory -->")[2].partition("<!-- end -->")[0]
     rows = dict(re.findall(r"^\| +([^|]+) \| +(-?[\d.,]+) \|$", table, re.MULTILINE))
-    assert rows == {
-        "shampoo_queue": "915",
-        "shampoo_queue, 200 tasks": "1,310",
-        "RQ": "915",
-        "Celery": "0",
-        "Huey": "0",
-    }
+    assert rows == {"shampoo_queue": "915", "RQ": "915", "Celery": "0", "Huey": "0", **own_row}
 
 
-def test_ratios_are_medians_of_the_ratios_within_each_round(page: Path) -> None:
-    table = comparison.compare_rounds({"shampoo": [10, 40, 90], "bullmq": [5, 40, 30]})
-    report.publish("ratios", table, report.Conditions("A.", ""))
+def test_drain_has_the_median_and_range_of_the_ratios_within_each_round(page: Path, tmp_path: Path) -> None:
+    baseline = replace(QUEUES["shampoo"], checkout=ROOT)
+    rates = {QUEUES["shampoo"]: [10, 40, 90], QUEUES["docket"]: [5, 40, 30], baseline: [20, 40, 90]}
+    drains = Drains({queue: [{"drain/s": rate} for rate in rounds] for queue, rounds in rates.items()})
+    assert re.search(r"baseline, 8 threads \| +40 \| +1 \(0.5 to 1\) \|", str(drains))
+    report.publish("drain", drains, report.Conditions("A.", ""))
 
     text = page.read_text("utf-8")
-    assert re.search(r"\| drain/s \| x BullMQ \|\n.*\n.*8 threads \| +40 \| +2 \|\n.*Node \| +30 \| +- \|", text)
+    assert re.search(r"8 threads \| +40 \| +- \|\n.*50 tasks \| +30 \| +2 \(1 to 3\) \|\n\n", text)
+    assert {"Docket", "30"} <= set(ElementTree.parse(tmp_path / "images/benchmarks.svg").getroot().itertext())
 
 
 def test_broken_peer_fails_the_benchmark(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -156,5 +164,5 @@ def test_dramatiq_gets_the_better_of_its_setups(monkeypatch: pytest.MonkeyPatch,
 
     monkeypatch.setattr("benchmarks.queues.install", lambda _: Path())
     options = Options(valkey(), ["dramatiq"], 1, 1, None)
-    table = comparison._run_rounds(options, 1, measure, median_row, score=lambda row: row["rate"])
+    table = comparison.run_rounds(options, 1, measure, median_row, score=lambda row: row["rate"])
     assert table == {"dramatiq": {"rate": 300}}
