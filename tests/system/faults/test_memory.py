@@ -133,7 +133,7 @@ def test_large_create_near_the_limit_is_atomic(server: Server, open_scenario: Op
 
 
 @both_servers
-@pytest.mark.parametrize(("payload_bytes", "headroom"), [(16_384, 4 * MIB), (200, MIB // 2)])
+@pytest.mark.parametrize(("payload_bytes", "headroom"), [(16_384, 4 * MIB), (200, MIB)])
 def test_full_server_drains_and_pruning_frees_memory(
     payload_bytes: int, headroom: int, start_server: StartServer, open_scenario: OpenScenario
 ) -> None:
