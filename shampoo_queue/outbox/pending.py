@@ -14,6 +14,7 @@ from shampoo_queue.operations.batches import close_filled
 from shampoo_queue.operations.calls.arguments import encode_payload, new_id
 from shampoo_queue.operations.jobs.creation import CREATE, derive_id, simplify_options
 from shampoo_queue.operations.jobs.filling import find_checking_batch
+from shampoo_queue.operations.jobs.own_duplicate import warn_of_own_duplicate
 from shampoo_queue.operations.outbox import SeededJob, create_seeded
 
 MIN_TTL_SECONDS = 0.001
@@ -155,7 +156,9 @@ def create_jobs(client: Client, jobs: Sequence[PendingJob], duplicates: dict[str
             duplicates[parent] = answer
     known = len(duplicates)
     errors = {}
-    for job, result in zip(jobs, _call(client, [job.following(duplicates) for job in jobs]), strict=True):
+    results = _call(client, [job.following(duplicates) for job in jobs])
+    warn_of_own_duplicate(results)
+    for job, result in zip(jobs, results, strict=True):
         if isinstance(result, CallError):
             errors[job.job_id] = result
         elif result:

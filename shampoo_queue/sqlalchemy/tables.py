@@ -2,7 +2,7 @@
 
 import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from datetime import timedelta
 from functools import lru_cache
 from itertools import starmap
@@ -135,9 +135,11 @@ class SqlTable:
     @contextmanager
     def _transaction(self) -> Iterator[None]:
         """Run one statement. On SQLite, a longer transaction that has read can block writers, or fail to write."""
+        if level := _ISOLATION_LEVELS.get(self._dialect):
+            # Set the level through the driver, because it must come before the queries of any `begin` listener.
+            with closing(self._connection.connection.cursor()) as cursor:
+                cursor.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
         with self._connection.begin():
-            if level := _ISOLATION_LEVELS.get(self._dialect):
-                self._connection.exec_driver_sql(f"SET TRANSACTION ISOLATION LEVEL {level}")
             yield
 
     def _execute(self, statement: sa.Executable, parameters: Any = None) -> Any:
@@ -153,6 +155,18 @@ class SqlTable:
         with self._transaction(), by_primary_key(is_mysql, self._connection.exec_driver_sql, parameters or {}):
             count: int = self._execute(statement, parameters).rowcount
         return count
+
+
+def has_autocommit(connection: sa.Connection) -> bool:
+    """Return whether a connection commits each statement by itself."""
+    if connection.dialect.name == "sqlite":
+        driver: Any = connection.connection.driver_connection
+        with suppress(connection.dialect.loaded_dbapi.ProgrammingError):  # only its own thread may ask
+            if getattr(getattr(driver, "_conn", driver), "autocommit", None) is True:  # aiosqlite wraps the connection
+                return True
+        if driver.in_transaction:  # an application that sends BEGIN itself has turned the driver's own off
+            return False
+    return connection.dialect.detect_autocommit_setting(connection.connection)
 
 
 # Building a statement and its cache key costs SQLAlchemy more than running it, so each is built once.

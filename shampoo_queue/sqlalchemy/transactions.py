@@ -14,7 +14,7 @@ from shampoo_queue.outbox.outbox import CREATE_TABLES, Outbox
 from shampoo_queue.outbox.shipment import Shipment
 from shampoo_queue.sqlalchemy.endings import choose_offload, follow_session
 from shampoo_queue.sqlalchemy.store import SqlStore
-from shampoo_queue.sqlalchemy.tables import OUTBOX, SqlTable
+from shampoo_queue.sqlalchemy.tables import OUTBOX, SqlTable, has_autocommit
 
 _A_WRITE = OUTBOX.update()  # for which a routing session gives its primary
 
@@ -63,7 +63,7 @@ class SessionAdapter:
         store = self._store
         connection = self._session.connection(bind_arguments={"bind": self._find_bind()})
         offload = choose_offload(connection)
-        if _has_autocommit(connection):
+        if has_autocommit(connection):
             raise InvalidArgument(
                 "the session has no transaction to follow: give it a connection without the isolation level "
                 "AUTOCOMMIT or SQLite's autocommit=True, or leave out session to send the job at once"
@@ -89,14 +89,3 @@ class SessionAdapter:
         raise InvalidArgument(
             "the session does not write to the database of App(outbox=...), and no sweep would find the job elsewhere"
         )
-
-
-def _has_autocommit(connection: sa.Connection) -> bool:
-    if connection.dialect.name == "sqlite":
-        driver: Any = connection.connection.driver_connection
-        with suppress(connection.dialect.loaded_dbapi.ProgrammingError):  # only its own thread may ask
-            if getattr(getattr(driver, "_conn", driver), "autocommit", None) is True:  # aiosqlite wraps the connection
-                return True
-        if driver.in_transaction:  # an application that sends BEGIN itself has turned the driver's own off
-            return False
-    return connection.dialect.detect_autocommit_setting(connection.connection)

@@ -1,20 +1,205 @@
-"""A step is refused while its job has enqueued in a SQLAlchemy transaction that may still roll back."""
+"""A step is refused while a SQLAlchemy session of its job has writes that may still be rolled back."""
 
 import asyncio
-from collections.abc import Iterator
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import Session
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
+from scripts.generate import ROOT
 from shampoo_queue import App, current_job
+
+pytestmark = pytest.mark.second_run
+
+REFUSED = "failed", 1, True
+ALLOWED = "completed", 1, False
+LATE_IMPORT = """
+import sys
+from shampoo_queue import App, current_job
+
+app = App()
+
+@app.job
+def plain() -> None:
+    current_job().save("cursor", 1)
+
+@app.job
+def import_rows() -> None:
+    import sqlalchemy as sa
+
+    engine = sa.create_engine("sqlite://")
+    App(outbox=engine)  # imports the ORM from inside our adapter
+    with sa.orm.Session(engine) as session:
+        session.execute(sa.text("CREATE TABLE items (id INTEGER)"))
+        session.execute(sa.text("INSERT INTO items VALUES (1)"))
+        current_job().save("cursor", 1)
+
+with app.testing() as worker:
+    for job in (plain, import_rows):
+        job.enqueue()
+        print("open transaction" in str(worker.drain()[0].reason), "sqlalchemy" in sys.modules)
+"""
+
+
+class Base(DeclarativeBase): ...
+
+
+class Item(Base):
+    __tablename__ = "items"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    name: Mapped[str] = mapped_column(default="")
 
 
 @pytest.fixture
-def engine() -> Iterator[sa.Engine]:
-    engine = sa.create_engine("sqlite://")
+def engine(tmp_path: Path) -> Iterator[sa.Engine]:
+    engine = sa.create_engine(f"sqlite:///{tmp_path}/shop")
+    Base.metadata.create_all(engine)
+    with engine.begin() as connection:
+        connection.execute(sa.insert(Item).values(id=1))
     yield engine
     engine.dispose()
+
+
+def run(function: Callable[[], Any]) -> tuple[str, int, bool]:
+    """Run a job of an app without an outbox. Return its status, its attempts and whether it was refused."""
+    app = App()
+    work = app.job(kind="work", max_attempts=3)(function)
+    with app.testing() as worker:
+        work.enqueue()
+        job = worker.drain()[0]
+    return job.status, job.attempts, "open transaction" in str(job.reason)
+
+
+def execute(sql: str) -> Callable[[Session], object]:
+    return lambda session: session.execute(sa.text(sql))
+
+
+def chain(*uses: Callable[[Session], object]) -> Callable[[Session], object]:
+    return lambda session: [use(session) for use in uses]
+
+
+def write(session: Session) -> None:
+    session.add(Item())
+    session.flush()
+
+
+def write_in_savepoint(session: Session) -> None:
+    with session.begin_nested():
+        write(session)
+
+
+def fail_in_savepoint(session: Session) -> None:
+    with suppress(sa.exc.IntegrityError), session.begin_nested():
+        write_in_savepoint(session)
+        session.add(Item(id=1))
+
+
+WRITES: dict[str, Callable[[Session], object]] = {
+    "added": lambda session: session.add(Item()),
+    "changed": lambda session: setattr(session.get(Item, 1), "name", "new"),
+    "deleted": lambda session: session.delete(session.get(Item, 1)),
+    "flushed": write,
+    "statement": lambda session: session.execute(sa.update(Item).values(name="new")),
+    "bulk": lambda session: session.bulk_save_objects([Item()]),
+    "connection": lambda session: session.connection().exec_driver_sql("DELETE FROM items"),
+    "comments": execute("-- one\n/* two */ insert INTO items VALUES (2, '')"),
+    "with": execute("WITH old AS (SELECT 1) DELETE FROM items"),
+    "savepoint": write_in_savepoint,
+    "before a savepoint": chain(write, fail_in_savepoint),
+}
+NO_WRITES: dict[str, Callable[[Session], object]] = {
+    "read": lambda session: session.scalars(sa.select(Item)).all(),
+    "with": execute("WITH new AS (SELECT (replace (name, 'a', 'b')) FROM items) SELECT 'update x' FROM new"),
+    "same value": lambda session: setattr(session.get(Item, 1), "name", ""),
+    "read after a commit": chain(write, Session.commit, execute("SELECT 1")),
+    "rolled back": chain(write, Session.rollback),
+    "closed": chain(write, Session.close),
+    "savepoint rolled back": fail_in_savepoint,
+    "autocommit": chain(lambda session: session.connection(execution_options={"isolation_level": "AUTOCOMMIT"}), write),
+}
+
+
+@pytest.mark.parametrize(
+    "use,outcome",
+    [
+        pytest.param(use, outcome, id=f"{outcome[0]}: {name}")
+        for uses, outcome in ((WRITES, REFUSED), (NO_WRITES, ALLOWED))
+        for name, use in uses.items()
+    ],
+)
+def test_only_uncommitted_writes_refuse_a_save(
+    engine: sa.Engine, use: Callable[[Session], object], outcome: tuple[str, int, bool]
+) -> None:
+    def work() -> None:
+        with Session(engine) as session:
+            use(session)
+            current_job().save("cursor", 1)
+
+    assert run(work) == outcome
+
+
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize("call", ["astep", "asave"])
+def test_async_session_counts_too(engine: sa.Engine, call: str, commits: bool) -> None:
+    async def work() -> None:
+        twin = create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"), poolclass=sa.NullPool)
+        async with AsyncSession(twin) as session:
+            await session.execute(sa.delete(Item))
+            if commits:
+                await session.commit()
+            await (current_job().astep("book", str) if call == "astep" else current_job().asave("cursor", 1))
+
+    assert run(work) == (ALLOWED if commits else REFUSED)
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda job, session: (session.execute(sa.delete(Item)), job.wait("any batch")),
+        lambda job, session: job.step("book", write, session),
+    ],
+    ids=["wait", "step that does not commit"],
+)
+def test_session_counts_in_a_thread_that_the_job_has_started(engine: sa.Engine, use: Callable[..., object]) -> None:
+    def work() -> None:
+        def book() -> None:
+            with Session(engine) as session:
+                use(job, session)
+
+        job = current_job()
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(book).result()
+
+    assert run(work) == REFUSED
+
+
+def test_transaction_that_a_test_has_begun_does_not_count(engine: sa.Engine) -> None:
+    def work() -> None:
+        write(session)
+        current_job().save("cursor", 1)
+
+    async def awork() -> None:
+        await current_job().asave("cursor", 1)
+
+    assert run(lambda: None) == ALLOWED  # sessions are watched from the first job on
+    with Session(engine) as session:
+        write(session)
+        assert run(work) == run(awork) == ALLOWED
+        App().job(work)()
+
+
+@pytest.mark.integration
+def test_sqlalchemy_is_not_imported_until_a_job_imports_it() -> None:
+    output = subprocess.check_output([sys.executable, "-c", LATE_IMPORT], cwd=ROOT, text=True)
+    assert output.splitlines() == ["False False", "True True"]
 
 
 @pytest.mark.parametrize(

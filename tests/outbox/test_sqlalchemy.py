@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from threading import Barrier
 from typing import Any
@@ -307,6 +308,20 @@ def test_strict_connections_keep_their_settings_and_send_side_by_side(
         shop.sweep()
         slow.rollback()
     assert (len(shop.list_job_ids()), database.read_rows()) == (80, [])
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_job_is_sent_at_the_commit_despite_a_begin_listener(
+    open_shop: Callable[..., Shop], create_engine: Callable[..., sa.Engine], database: Database, is_async: bool
+) -> None:
+    create = partial(create_async_twin, database.direct.url) if is_async else create_engine
+    engine = create(isolation_level="SERIALIZABLE", poolclass=sa.NullPool)
+    query = sa.select(OUTBOX.c.id)
+    sa.event.listen(getattr(engine, "sync_engine", engine), "begin", lambda connection: connection.execute(query).all())
+    shop = open_shop(engine)
+    with Database(database.direct, engine).begin() as transaction:
+        handle = transaction.follow(shop.ship).enqueue(1)
+    assert (shop.list_job_ids(), database.read_rows()) == ({handle.job_id}, [])
 
 
 @pytest.mark.usefixtures("_on_postgresql")
