@@ -163,7 +163,8 @@ def _check_model(sent: BaseModel, received: BaseModel, path: str) -> None:
     for name, field in model.model_fields.items():
         check_same(vars(sent).get(name), vars(received).get(name), f"{path}.{name}", field.annotation)
     check_same(sent.model_extra, received.model_extra, f"{path}.model_extra")
-    if sent.model_fields_set != received.model_fields_set:
+    # Ignore the extra fields, which `model_construct` does not count as set. API clients build their replies with it.
+    if (sent.model_fields_set ^ received.model_fields_set) & model.model_fields.keys():
         problem = "it would arrive with other fields set"
         raise ChangedValue(path, problem, "set every field, or remove the validator or serializer that changes them")
     for name in model.__private_attributes__:

@@ -59,6 +59,13 @@ class Format:
             return self._verify(value, text, check)
         return text
 
+    def describe_refusal(self, error: Exception) -> str:
+        """Return why `encode` has refused what a function returned."""
+        problem = describe_error(error, "return value")
+        if self.has_records and isinstance(error, ValidationError):
+            return f'{problem}. If a library has built it unchecked, return its model_dump(mode="json") as a dict'
+        return problem
+
     def _verify(self, value: object, text: str, check: Callable[[Any], None]) -> str:
         if self._has_sets:  # a job that fills a batch recognizes its jobs by their payloads
             text = markers.sort_sets(value, text)

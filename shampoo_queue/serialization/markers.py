@@ -115,8 +115,8 @@ def read_with_markers(adapter: TypeAdapter[Any], text: str) -> Any:
     return value
 
 
-def has_dropped_field(value: object, data: object) -> bool:
-    """Return whether a model in a value silently dropped a field that the sender of `data` had set.
+def list_dropped_fields(value: object, data: object) -> list[str]:
+    """Return the fields that the sender of `data` had set, and that a model in a value has silently dropped.
 
     A model that configures `extra` has made its own choice.
     """
@@ -129,9 +129,11 @@ def has_dropped_field(value: object, data: object) -> bool:
             unknown -= {UNSET, *map(str, unset)}
         # A custom validator may read a key that is not a declared field, and we cannot see whether it did. So if the
         # key appears when we dump the model again, assume that the model knows it, and do not count it as dropped.
-        if unknown and unknown - record.model_dump(by_alias=True, warnings=False).keys():
-            return True
-    return False
+        if unknown:
+            unknown -= record.model_dump(mode="json", by_alias=True, warnings=False, fallback=repr).keys()
+        if unknown:
+            return sorted(unknown)
+    return []
 
 
 @lru_cache(maxsize=256)

@@ -30,12 +30,18 @@ def call_apart[T](function: Callable[..., T], *arguments: Any) -> asyncio.Future
 async def finish_apart(function: Callable[..., None], *arguments: Any) -> None:
     """Like `call_apart`, but a cancellation waits for the call, so that a write cannot overtake a later one."""
     call = call_apart(function, *arguments)
-    try:
-        await asyncio.wait([call])  # unlike a plain await, this does not cancel the call
-    except asyncio.CancelledError:
+    cancellation = None
+    while not call.done():  # anyio cancels every await in a cancelled scope, and not only the first
+        try:
+            await asyncio.wait([call])  # unlike a plain await, this does not cancel the call
+        except asyncio.CancelledError as error:
+            # An anyio scope absorbs its own cancellation, which has a message. So prefer any other, such as a worker's.
+            if cancellation is None or not error.args:
+                cancellation = error
+    if cancellation is not None:
         with suppress(Exception, Suspended):
-            await call
-        raise
+            call.result()
+        raise cancellation
     call.result()
 
 

@@ -34,7 +34,12 @@ def _lets_steps_finish(run: Run, error: BaseException | None) -> bool:
 
 
 def find_blocker(run: Run | None, error: BaseException | None) -> BaseException | None:
-    """Return the error of a step that the run has tried to go past, unless the handler has raised one of its own."""
+    """Return the error of a step that the run has tried to go past, unless the handler has raised one of its own.
+
+    A decision that has halted the run takes the place of the handler's own error too.
+    """
+    if run and run.halted_by and all(isinstance(each, (Exception, *_LEAVING)) for each in _list(error)):
+        return run.halted_by
     if run and all(isinstance(each, _LEAVING) for each in _list(error)):
         return run.blocker
     return None
@@ -55,7 +60,7 @@ def _raise_ending(run: Run | None, error: BaseException | None) -> None:
 def _find_failure(run: Run | None, error: BaseException | None) -> Fail | None:
     """Return what fails the job, if another run would only end in the same way."""
     for each in _list(error):
-        if isinstance(each, FINAL_ERRORS):
+        if isinstance(each, FINAL_ERRORS) or (run and run.has_rejected(each)):
             return _fail(each)
         if run and isinstance(each, Defer) and not run.has_left_step(each):
             for cause in _list(each.__context__):
