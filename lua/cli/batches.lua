@@ -32,6 +32,7 @@ function BatchCommands.show(ctx, input)
     'deleted_failures',
     'cancelled',
     'cancelled_by',
+    'cancelled_with_job',
     'reason',
     'incomplete',
     'created_by',

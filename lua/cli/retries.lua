@@ -16,6 +16,7 @@ local DEPENDENT_STATUSES = {
   revived = 'requeued with its parent',
   more = 'more dependents follow when it completes',
   doomed = 'its batch cannot complete',
+  needs_retry = 'has opened the batch, and needs a retry too',
 }
 local JOB_ERRORS = { BATCH_CANCELLED = true, PARENT_FAILED = true, UNIQUE_KEY_IN_USE = true, QUOTA_EXCEEDED = true }
 local IS_RETRYABLE = { failed = true, exhausted = true }

@@ -1,4 +1,4 @@
-"""Lay out JSON for people. Only white space changes, whereas `json.dumps` would rewrite numbers, such as 1.10 to 1.1."""
+"""Lay out JSON for people. Numbers stay as they are spelled, whereas `json.dumps` would rewrite 1.10 to 1.1."""
 
 import json
 import re

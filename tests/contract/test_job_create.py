@@ -58,6 +58,7 @@ def test_new_job_is_queued_and_claimable(queue: Queue, clock: Clock) -> None:
         "after_any": [],
         "blocked_by": [],
         "cancelled": False,
+        "stop_unreported": False,
         "errors": [],
         "attempt_log": [],
         **dict.fromkeys(("fence", "last_error")),

@@ -50,7 +50,7 @@ end
 -- Closes and cancels a batch, unless it has completed.
 --
 -- `job_id` is the job whose failure is the cause, or nil if a caller asks for it. A caller's cancellation replaces
--- that of a job, but not the other way round. `actor` is that caller's name, if this call is theirs.
+-- that of a job, but not the other way round. `actor` names who has cancelled the batch or that job, if anyone has.
 function BatchCancellation.accept(ctx, batch, job_id, actor)
   local is_repeated = batch.cancelled and (job_id or not (batch.has_spared or BatchCancellation.is_for_filler(batch)))
   if is_repeated or batch.status == 'completed' then
@@ -108,7 +108,8 @@ end
 
 -- Returns the reason for the jobs of the batch's current cancellation. No other cancellation has the same.
 function BatchCancellation.reason(batch)
-  local cause = batch.cancelled_for and BLAME .. batch.cancelled_for .. ' failed' or REASON
+  local fate = batch.cancelled_by and ' was cancelled by ' .. batch.cancelled_by or ' failed'
+  local cause = batch.cancelled_for and BLAME .. batch.cancelled_for .. fate or REASON
   return cause .. ' (batch ' .. batch.id .. ', cancellation ' .. int(batch.cancellations) .. ')'
 end
 

@@ -73,11 +73,11 @@ local function filler_ended(ctx, batch, status)
   end
 end
 
--- Passes the cancellation of a job on to a dependent that may be one of its batches.
-function BatchParents.parent_cancelled(ctx, batch_id, job_id)
+-- Passes the cancellation of a job on to a dependent that may be one of its batches. `actor` has cancelled it.
+function BatchParents.parent_cancelled(ctx, batch_id, job_id, actor)
   local batch = Batches.get_parent(ctx, batch_id)
   if batch and batch.filler == job_id and not Batches.has_ended(batch) then
-    BatchCancellation.accept(ctx, batch, job_id)
+    BatchCancellation.accept(ctx, batch, job_id, actor)
   end
 end
 

@@ -10,6 +10,7 @@
 --   <code>    the job stays failed: 'batch_cancelled', 'parent_failed', 'ttl_expired', 'unique_key_in_use' or
 --             'quota_exceeded'
 --   doomed    the ID is that of a retried job's batch, which cannot complete
+--   needs_retry   the job has opened a retried job's batch, and stays failed even if that batch completes
 local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local BatchParents = require('engine.lifecycle.batch_parents')
 local Batches = require('engine.store.batches')
@@ -132,6 +133,17 @@ local function visit_dependents(ctx, step, parent_id)
   return true
 end
 
+-- Whether the caller can see a batch's filler, and that will not run again without a retry of its own. One that is
+-- among the batch's dependents has had that retry already (see waits.lua).
+local function needs_retry(ctx, batch)
+  local job = batch.filler and Records.read_visible(ctx, batch.filler)
+  if not (job and (job.state == 'failed' or Records.is_exhausted(ctx, job))) then
+    return false
+  end
+  local follows_batch = batch.waiter_failed and call('ZSCORE', Dependencies.key(ctx, batch.id), job.id)
+  return not follows_batch or call('HEXISTS', job.key, 'cancelled') == 1
+end
+
 -- Visits a bounded number of the dependents of `ctx.retried_parents`, to which each revived parent is added in turn.
 -- Returns the report.
 function Revival.step(ctx)
@@ -144,6 +156,8 @@ function Revival.step(ctx)
   for _, batch in ipairs(ctx.batches or {}) do
     if batch.is_retried and Batches.cannot_complete(batch) then
       table.insert(step.report, batch.id .. ' doomed')
+    elseif batch.is_retried and needs_retry(ctx, batch) then
+      table.insert(step.report, batch.filler .. ' needs_retry')
     end
   end
   return table.concat(step.report, ',')

@@ -74,6 +74,8 @@
 --   result_ref            the caller's reference to the outcome. Absent if none was given
 --   reason                text that says why the job ended, from the caller or the engine. Absent if none was given
 --   cancelled             a flag: the job was failed by job_cancel
+--   cancelled_by          who cancelled it, so that its batches can name them. Absent without `has_dependents`
+--   stop_unreported       a flag: it was cancelled while it ran. Deleted when its holder reports the stop, however late
 -- Written at any time
 --   changed_at            the time at which it was last claimed, returned to the queue or finished. Absent until then
 --   has_dependents        a flag: another job has named this one in `after` or `after_any`. Never deleted

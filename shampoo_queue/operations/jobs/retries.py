@@ -14,6 +14,7 @@ from shampoo_queue.storage.protocol import Operation
 REVIVED = "revived"
 _MORE = "more"
 DOOMED = "doomed"  # the status of a batch that cannot complete
+NEEDS_RETRY = "needs_retry"  # the status of a failed job that has opened a retried job's batch
 
 
 def revive_rest(run_step: Callable[..., Operation[Any]], report: bytes) -> Operation[bytes]:
@@ -39,9 +40,15 @@ def decode_dependents(report: bytes) -> dict[str, str]:
 
 
 def split_warnings(statuses: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
-    """Return the statuses of the jobs among `statuses`, and a warning for each batch."""
+    """Return the statuses of the jobs among `statuses`, and the warnings about batches and their jobs."""
     jobs = {entry_id: status for entry_id, status in statuses.items() if status != DOOMED}
-    return jobs, [describe_doomed(batch_id) for batch_id in statuses if batch_id not in jobs]
+    warnings = [describe_doomed(batch_id) for batch_id in statuses if batch_id not in jobs]
+    return jobs, warnings + [describe_parent(job_id) for job_id, status in jobs.items() if status == NEEDS_RETRY]
+
+
+def describe_parent(job_id: str) -> str:
+    """Return the warning for a failed job whose batch has been retried."""
+    return f"job {job_id} has opened the batch, and needs a retry too: run `shampoo job retry {job_id}`"
 
 
 def describe_doomed(batch_id: str) -> str:

@@ -25,7 +25,7 @@ class BulkResult:
         rejected: ``(job_id, error_code)`` for the other given jobs.
         dependents_retried: The IDs of further jobs that a retry brought back with their parents.
         dependents_held_back: ``(job_id, reason)`` for those that stay failed. See `JobRetryResult` for the reasons.
-        warnings: A sentence for each batch of the retried jobs that still cannot complete.
+        warnings: A sentence for each batch of the retried jobs that still cannot complete, or whose job needs a retry.
     """
 
     succeeded: tuple[str, ...]
@@ -73,8 +73,10 @@ class BulkAction:
             (job_id, ParentFailed.code) for jobs in self._waiting.values() for job_id, _ in jobs
         ]
         given = {*self._succeeded, *dict(rejected)}
-        dependents, warnings = split_warnings(self._dependents)
-        others = [(job_id, status) for job_id, status in dependents.items() if job_id not in given]
+        dependents, warnings = split_warnings(
+            {key: value for key, value in self._dependents.items() if key not in given}
+        )
+        others = dependents.items()
         return BulkResult(
             succeeded=tuple(self._succeeded),
             rejected=tuple(rejected),

@@ -53,8 +53,8 @@ _IDS = r"""
     | (?<![\w-]) [\w-]* \d [\w-]* (?: [.,:+] \d [\w-]* )*        # a number, a time, or a word with a digit
     | \b (?: [a-f]{6,} | [a-z]+_[a-z]*[A-Z][A-Za-z]* ) \b        # a random ID that happens to have no digit
     """
-# A word that can be pronounced, with a number before or after it. It is the name in `przelewy24` or `eu-west-1`. A random
-# ID seldom has this form, and one with a fixed word, such as `user17`, is the same as any other once its number is gone.
+# A word that can be pronounced, with a number before or after it, such as the name in `przelewy24` or `eu-west-1`.
+# A random ID seldom has this form. IDs with a fixed word, such as `user17`, are equal once their numbers are gone.
 _WORD = r"""(?x)
     (?! \d+ \D+ \d | (?i: [\da-f]+ $ ) )
     \d* (?= (?: [A-Za-z][a-z]{3,13} | [A-Z]{7,14} ) \d* $ ) (?i: (?= .* [aeiou] )

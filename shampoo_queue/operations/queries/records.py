@@ -242,7 +242,7 @@ def _select_inbox(status: str | None, name: str | None) -> dict[str, str]:
     return {"inbox": "" if name is None else check_name("waiting_for", name, max_length=contract.limit("value_name"))}
 
 
-def count_listed(scope: Scope, **filters: Any) -> Operation[tuple[int, bool]]:
+def count_listed(scope: Scope, /, **filters: Any) -> Operation[tuple[int, bool]]:
     """Return how many jobs pass the filters of `list_jobs`, and whether there may be more.
 
     This reads up to 1,000 jobs, so it is for the numbers that no counter has.

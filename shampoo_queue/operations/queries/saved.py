@@ -44,7 +44,13 @@ class Saved(NamedTuple):
 
 
 def read_saved(
-    scope: Scope, job_id: str, *, name: str = "", last: int = limit("values"), max_bytes: int = limit("value"), unmasked: bool = False
+    scope: Scope,
+    job_id: str,
+    *,
+    name: str = "",
+    last: int = limit("values"),
+    max_bytes: int = limit("value"),
+    unmasked: bool = False,
 ) -> Operation[Saved]:
     """Return a job's entries, or those of one name. By default, all are returned whole.
 

@@ -84,4 +84,8 @@ def describe_detail(error: CallError) -> str:
 
 def refuse_outdated(news: str, details: Iterable[str] = ()) -> Outcome:
     """Return the outcome of a form whose page no longer showed the truth."""
-    return Outcome(f"Nothing was done, because {news} since your page was loaded. Look at it again.", list(details), is_refusal=True)
+    return Outcome(
+        f"Nothing was done, because {news} since your page was loaded. Look at it again.",
+        list(details),
+        is_refusal=True,
+    )

@@ -32,6 +32,7 @@ class Outcome:
     Attributes:
         details: More sentences, such as how many jobs were skipped.
         jobs: Other jobs that need attention, each with a remark.
+        parents: The failed jobs that have opened the batches of retried jobs, and need a retry too.
         address: The page that reports it. By default, that is the page that had the form.
         search_again: The address that confirms a bulk action for the jobs that it left.
         origin: The address of the jobs of a bulk action.
@@ -45,6 +46,7 @@ class Outcome:
     text: str
     details: list[str] = field(default_factory=list)
     jobs: dict[str, str] = field(default_factory=dict)
+    parents: list[str] = field(default_factory=list)
     is_refusal: bool = False
     address: str = ""
     search_again: str = ""
@@ -58,7 +60,7 @@ class Outcome:
     @property
     def is_passing(self) -> bool:
         """Whether it only confirms a change. It then goes when its page changes, because it may no longer be true."""
-        return not (self.is_refusal or self.details or self.jobs or self.address)
+        return not (self.is_refusal or self.details or self.jobs or self.parents or self.address)
 
 
 def identify_submission(path: str, form: Mapping[str, str]) -> str:

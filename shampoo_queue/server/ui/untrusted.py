@@ -58,7 +58,9 @@ def format_saved(text: str) -> Markup:
     """Render a step, value or message. A string's paragraphs get a frame, so that they cannot pass for other fields."""
     line, prose = Markup("{}{}\n"), Markup('<span class="paragraphs">{1}\n</span>')
     parts = lay_out(text)
-    return Markup("").join((prose if part.is_prose else line).format(part.indent, format_untrusted_block(part.text)) for part in parts)
+    return Markup("").join(
+        (prose if part.is_prose else line).format(part.indent, format_untrusted_block(part.text)) for part in parts
+    )
 
 
 def format_output(text: str) -> Markup:

@@ -21,7 +21,7 @@ _MAX_ENCODINGS = 4  # of JSON within JSON. Each reads the text again
 class _Node:
     """A key or a value, and its place in the document. An object's ``children`` are its keys and values in turn."""
 
-    token: str
+    opening: str  # its first token
     start: int
     end: int
     string: str = ""
@@ -45,7 +45,7 @@ def _mask_document(text: str, encodings: int) -> str:
     for node in nodes:
         if node.start < position:  # it is inside a secret
             continue
-        masked = MASK if node.start in secrets and node.token not in _EMPTY else _mask_string(node.string, encodings)
+        masked = MASK if node.start in secrets and node.opening not in _EMPTY else _mask_string(node.string, encodings)
         if masked != node.string:
             parts += [text[position : node.start], encode_string(masked)]
             position = node.end
@@ -76,7 +76,7 @@ def _parse(text: str) -> list[_Node]:
 
 def _find_secrets(node: _Node, program: str) -> Iterator[_Node]:
     """Yield the values in an object or array that are secret because of what stands beside them."""
-    if node.token == "{":
+    if node.opening == "{":
         keys, values = node.children[::2], node.children[1::2]
         names_header = any(re.fullmatch(_HEADER_NAME, value.string) for value in values)
         for key, value in zip(keys, values, strict=True):

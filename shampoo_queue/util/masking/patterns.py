@@ -124,7 +124,14 @@ def mask_start(text: str, max_length: int) -> str:
     return mask_for_storage(text[:end], truncated=len(text) > end)[:max_length]
 
 
-def _mask(text: str, parameters: str, *, truncated: bool, multiline: bool = False, is_public: Callable[[str], bool] | None = None) -> str:
+def _mask(
+    text: str,
+    parameters: str,
+    *,
+    truncated: bool,
+    multiline: bool = False,
+    is_public: Callable[[str], bool] | None = None,
+) -> str:
     if "shp_" in text:
         text = TOKEN.sub(lambda match: f"{match[1] or 'shp_'}{MASK}", text)
     # Search for keywords first. Most text has none, and can skip the much slower `_QUOTED_VALUE` and `_BARE_VALUE`.

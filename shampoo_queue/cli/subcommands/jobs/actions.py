@@ -71,7 +71,8 @@ def job_retry(job_id: str | None, from_start: bool, ignore_parents: bool, yes: b
     Give a JOB_ID, or filters. Filters search every project unless you add --project, and only --cause selects
     cancelled jobs. With a JOB_ID, a conductor's token also works.
 
-    --batch undoes the cancellation of that batch. Other filters leave a cancelled batch alone.
+    --batch undoes the cancellation of that batch. Other filters leave a cancelled batch alone. If the job that
+    opened the batch has failed, it needs a retry too, and the result says so.
 
     The dependents that failed only because of a job come back with it. The result lists those that stay failed.
 

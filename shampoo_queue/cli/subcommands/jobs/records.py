@@ -141,7 +141,9 @@ def job_show(job_id: str, payload: bool, unmasked: bool) -> None:
         record["group_delayed_until"] = queue.ops.explain(job_id).group_delayed_until
     has_saved = info.steps or info.values or info.messages
     saved = queue.execute(read_saved(queue.operator, job_id, unmasked=unmasked)).entries if has_saved else []
-    record["saved"] = [{"type": entry.type, "name": entry.name, "text": entry.text, "masked": entry.masked} for entry in saved]
+    record["saved"] = [
+        {"type": entry.type, "name": entry.name, "text": entry.text, "masked": entry.masked} for entry in saved
+    ]
     emit(record, _describe_record(record))
 
 

@@ -26,7 +26,9 @@ async def show_inbox(page: Page) -> Response:
     """Show one page of the jobs that wait for a message, the longest wait first."""
     filters = await read_typed_filters(page, *_FILTERS)
     cursor = page.get("cursor")
-    listing = await page.shared.run(records.list_jobs, waiting=True, brief=True, limit=PAGE_SIZE, cursor=cursor, **filters)
+    listing = await page.shared.run(
+        records.list_jobs, waiting=True, brief=True, limit=PAGE_SIZE, cursor=cursor, **filters
+    )
     return page.render(
         "inbox.html",
         live=not cursor,
@@ -61,7 +63,9 @@ def find_place(page: Page, job: JobInfo) -> dict[str, Any]:
 async def open_next(page: Page) -> Response:
     """Go to the next job of the inbox, or else to its list. That is decided now, because others answer too."""
     filters = page.read_filters(*_FILTERS)
-    listing = await page.user.run(records.list_jobs, waiting=True, brief=True, limit=1, cursor=page.get("after"), **filters)
+    listing = await page.user.run(
+        records.list_jobs, waiting=True, brief=True, limit=1, cursor=page.get("after"), **filters
+    )
     path = build_job_url(listing.entries[0].job_id) if listing.entries else "/ui/inbox"
     return redirect(page.request, f"{path}?{urlencode(filters)}".rstrip("?"))
 

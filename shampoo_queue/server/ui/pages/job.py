@@ -10,6 +10,7 @@ from starlette.responses import Response
 from shampoo_queue.contract import LogEntry, limit
 from shampoo_queue.contract.errors import Denied, JobNotFound, NotFound
 from shampoo_queue.operations.jobs import logs
+from shampoo_queue.operations.jobs.retries import NEEDS_RETRY, describe_parent
 from shampoo_queue.operations.queries import history, records, saved
 from shampoo_queue.operations.queries.triage import CANCEL_REASON
 from shampoo_queue.operations.reports import explain
@@ -84,7 +85,9 @@ async def show_saved(page: Page, job_id: str) -> Response:
     if unmasked and not may_unmask:
         raise Denied("the text as stored requires a conductor's token with the ops:write scope")
     entries = await page.user.run(saved.read_saved, job_id, name=name, max_bytes=max_bytes, unmasked=unmasked)
-    return page.render("saved.html", live=False, job_id=job_id, only=name, saved=entries, unmasked=unmasked, may_unmask=may_unmask)
+    return page.render(
+        "saved.html", live=False, job_id=job_id, only=name, saved=entries, unmasked=unmasked, may_unmask=may_unmask
+    )
 
 
 async def show_log(page: Page, job_id: str) -> Response:
@@ -139,11 +142,14 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
 
 def add_dependents(outcome: Outcome, retried: int, held_back: Mapping[str, str]) -> Outcome:
     """Add what a retry did to the jobs that had failed with their parents."""
-    details = list(outcome.details)
+    parents = [job_id for job_id, code in held_back.items() if code == NEEDS_RETRY]
+    held_back = {job_id: code for job_id, code in held_back.items() if code != NEEDS_RETRY}
+    commands = set(map(describe_parent, parents))  # the page has a button in place of each
+    details = [detail for detail in outcome.details if detail not in commands]
     if retried:
         details.append(f"Also retried: {format_job_count(retried)} that had failed with a parent.")
     if held_back:
         details.append(f"Not retried: {format_job_count(len(held_back))} that had failed with a parent.")
     listed = islice(held_back.items(), _MAX_LISTED_JOBS)
     jobs = {job_id: f"stays failed, because {_HELD_BACK_REASONS.get(code, code)}" for job_id, code in listed}
-    return replace(outcome, details=details, jobs=jobs)
+    return replace(outcome, details=details, jobs=jobs, parents=parents)
