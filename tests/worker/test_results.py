@@ -217,6 +217,22 @@ def test_job_fails_at_once_if_its_retry_would_be_too_late(harness: Harness) -> N
     assert (stats.failed, stats.released) == (1, 0)
 
 
+def test_deferral_beyond_the_deadline_reaches_the_hook_and_the_log(
+    harness: Harness, caplog: pytest.LogCaptureFixture
+) -> None:
+    def poll(_job: Job) -> None:
+        raise Defer(delay_seconds=3600)
+
+    outcomes: list[str] = []
+    worker = Worker()
+    worker.handles("k")(poll)
+    worker.on_done(lambda _job, result: outcomes.append(result.outcome))
+    job_id = harness.conductor.enqueue(kind="k", project="p", ttl_seconds=600).job_id
+    stats = harness.burst(worker)
+    assert (stats.failed, stats.deferred, outcomes) == (1, 0, ["failed"])
+    assert f"job {job_id} has failed, because it was deferred beyond its ttl_seconds" in caplog.text
+
+
 @pytest.mark.parametrize("attempts, state", [(1, "failed"), (2, "completed")])
 def test_attempts_used_by_crashed_workers_count(harness: Harness, attempts: int, state: str) -> None:
     clock = harness.queue.stop_clock()

@@ -29,7 +29,7 @@ function Deadlines.enforce(ctx, job_id)
     return call('ZADD', ctx.prefix .. 'deadlines', job.start_by, job_id)
   end
   local has_run = (job.attempts or '0') ~= '0'
-  Transitions.fail_as_system(ctx, job, has_run and Records.NOT_RETRIED or 'not started within its ttl_seconds')
+  Transitions.fail_as_system(ctx, job, has_run and Records.NOT_RETRIED or Records.NOT_STARTED)
 end
 
 -- Returns when the next stopping job's lease runs out.

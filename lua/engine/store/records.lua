@@ -121,7 +121,10 @@ local OPTIONAL_FIELDS = {
 local tonumber = tonumber
 local try_call = redis.pcall
 local unpack = unpack
-local Records = { NOT_RETRIED = 'not retried within its ttl_seconds' }
+local Records = {
+  NOT_STARTED = 'not started within its ttl_seconds',
+  NOT_RETRIED = 'not retried within its ttl_seconds',
+}
 
 -- Checks the reply of a `redis.pcall` that read a job, and returns it. WRONGTYPE is let through, so that the caller can
 -- treat the job as corrupt. Any other error, such as an ACL denial, is raised. `tostring` is for fakeredis, whose

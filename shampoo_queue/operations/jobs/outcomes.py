@@ -114,7 +114,7 @@ def decode_outcomes(outcomes: Iterable[Sequence[str]], statuses: Iterable[str], 
     results = []
     for (job_id, outcome), status in zip(outcomes, statuses, strict=True):
         fields: dict[str, Any] = {"meta": meta, "job_id": job_id, "state": _STATE_AFTER[outcome]}
-        # A release with an error fails the job if no attempt is left, or if the retry would miss the job's deadline.
+        # A release with an error fails a job that has no attempt left. It or a deferral can also miss the deadline.
         if status == "failed":
             fields["state"] = "failed"
         elif status == "waiting":

@@ -20,7 +20,7 @@ from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.queries.causes import generalize, identify_cause, identify_message
 from shampoo_queue.operations.queries.paging import MAX_PAGE_SIZE, Page
 from shampoo_queue.operations.queries.records import STATUS_FILTERS, STATUSES, JobListing, StatusFilter, preview_job
-from shampoo_queue.operations.queries.scope import Scope
+from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.protocol import Operation
 from shampoo_queue.util import clock
@@ -40,6 +40,7 @@ BATCH_CANCEL_REASON = "its batch was cancelled"  # the start of each reason that
 MAX_GROUPED = 5_000
 # How long `group_failures` reads each status, unless asked for all jobs.
 _GROUP_SECONDS = 5
+_CHUNK_JOBS = 100
 _SAMPLE_SIZE = 20
 _MAX_MESSAGES = 10
 _MAX_TRACED_GROUPS = 100
@@ -97,7 +98,8 @@ class Failures:
 class Selection:
     """The jobs that a bulk action will change once it is confirmed."""
 
-    # For each job ID, the event that must still be the job's latest, or 0 if any change is acceptable.
+    # For each job ID, the event that must still be the job's latest, or 0 if any change is acceptable. The jobs are
+    # changed in this order.
     events: dict[str, int] = field(default_factory=dict)
     sample: list[JobInfo] = field(default_factory=list)  # the first 20 jobs
     projects: set[str] = field(default_factory=set)  # those of all the jobs
@@ -105,12 +107,8 @@ class Selection:
     partial: bool = False  # the search stopped at a limit, so more jobs may match
 
     def chunks(self) -> Iterator[dict[str, int]]:
-        """Split the jobs for a method such as ``retry_many``, oldest first, so that retries keep their order."""
-        # Sort in descending order and then reverse. Jobs whose event is 0 all tie, so an ascending sort would leave
-        # them in the order they were listed, which is newest first.
-        newest_first = sorted(self.events.items(), key=lambda item: item[1], reverse=True)
-        oldest_first = newest_first[::-1]
-        yield from map(dict, batched(oldest_first, 100, strict=False))
+        """Split the jobs for a method such as ``retry_many``."""
+        yield from map(dict, batched(self.events.items(), _CHUNK_JOBS, strict=False))
 
 
 def describe_action(action: str, jobs: str) -> str:
@@ -352,7 +350,7 @@ def select_jobs(
         while cursor != "":
             if len(selection.events) >= limit or clock.now() >= deadline:
                 selection.partial = True
-                return selection
+                break
             page = yield from listing.read_page(MAX_PAGE_SIZE, cursor)
             cursor = page.cursor
             started_at = started_at or datetime.fromisoformat(page.now)
@@ -365,4 +363,16 @@ def select_jobs(
             selection.projects |= {job.project for job in jobs}
             selection.sample = [*selection.sample, *jobs][:_SAMPLE_SIZE]
             report("jobs found", len(selection.events), 0)
+    selection.events = yield from _put_in_order(scope, action, selection.events)
     return selection
+
+
+def _put_in_order(scope: Scope, action: str, events: dict[str, int]) -> Operation[dict[str, int]]:
+    """Sort jobs by their creation for a retry, so that they start in their first order. Otherwise by latest event."""
+    ranks = dict(events)
+    if action == "retry":
+        for job_ids in batched(events, _CHUNK_JOBS, strict=False):
+            ranks.update(zip(job_ids, (yield from run_query(scope, "job_creations", *job_ids)), strict=True))
+    # Jobs whose event is 0 all tie, so an ascending sort would leave them as they were listed, which is newest first.
+    newest_first = sorted(events, key=ranks.__getitem__, reverse=True)
+    return {job_id: events[job_id] for job_id in reversed(newest_first)}

@@ -123,7 +123,7 @@ class Release(Decision):
 class Defer(Decision):
     """Raise in a handler to return a job whose work has not started. This does not use an attempt.
 
-    Only its ``ttl_seconds`` limit how often a job is deferred.
+    Only its ``ttl_seconds`` limit how often a job is deferred: a delay beyond them fails the job at once.
 
     Args:
         reason: Recorded in the job's history.

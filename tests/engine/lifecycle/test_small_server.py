@@ -270,6 +270,15 @@ def test_doctor_warns_of_a_server_without_maxmemory(queue: Queue, tmp_path: Path
     assert "no maxmemory" not in Cli(queue).run("doctor").err
 
 
+def test_doctor_warns_if_scripts_cannot_read_the_memory(queue: Queue) -> None:
+    assert "denies INFO" not in Cli(queue).run("doctor").err
+    queue.command("ACL", "SETUSER", "default", "-info")
+    result = Cli(queue).run("doctor")
+    assert result.status == 0
+    assert "denies INFO in scripts" in result.err
+    assert "'shampoo settings max_bytes=BYTES'" in result.err
+
+
 @pytest.mark.parametrize("detail", ["frame\n" * 700, "<p>Bad gateway</p>" * 40], ids=["traceback", "response"])
 def test_details_are_not_stored_while_three_quarters_are_used(queue: Queue, detail: str) -> None:
     jobs = JobFactory(queue)

@@ -80,7 +80,7 @@ def test_no_attempt_starts_after_the_deadline(
     exhausted = enqueue(client, max_attempts=1, **options)
     claims = client.claim_many(4, lease_seconds=5)
     client.release(claims[0], delay_seconds=9, error=AttemptError("ConnectionError", "refused"))
-    client.defer(claims[2], delay_seconds=60)
+    client.defer(claims[2], delay_seconds=9)
     clock.advance(seconds_before)
     queue.shampoo.ops.expire()
     assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
@@ -135,6 +135,33 @@ def test_late_deferral_fails_the_job_unless_it_has_started(
     client.finish_many([JobOutcome(claims[0], "deferred"), JobOutcome(claims[1], "deferred", started=True)])
     assert (outcome(client, unstarted), outcome(client, started)) == (FAILED, ("queued", None))
     assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
+
+
+@pytest.mark.parametrize(("delay_seconds", "expected"), [(9.999, ("delayed", None)), (10, NOT_RETRIED)])
+def test_deferral_beyond_the_deadline_fails_the_job_at_once(
+    client: Client, delay_seconds: float, expected: tuple[str, str | None]
+) -> None:
+    job_id = enqueue(client)
+    arguments = {"job_id": job_id, "fence": client.job_claim().fence, "delay_seconds": delay_seconds}
+    for _ in range(2):
+        assert client.call("job_defer", arguments, request_id="once")["state"] == client.job(job_id).state
+    assert outcome(client, job_id) == expected
+
+
+def test_long_deferral_does_not_fail_a_job_that_waits_or_has_got_a_message(client: Client) -> None:
+    waiting, messaged = enqueue(client), enqueue(client)
+    first, second = client.claim_many(2)
+    client.call("job_defer", {"job_id": waiting, "fence": first.fence, "waiting_for": "approval", "delay_seconds": 60})
+    client.send(messaged, "approval", True)
+    client.defer(second, delay_seconds=60)
+    assert (outcome(client, waiting), outcome(client, messaged)) == (("delayed", None), ("queued", None))
+
+
+def test_failed_deferral_does_not_delay_the_group_that_the_job_meant_to_leave(client: Client) -> None:
+    enqueue(client, group="old")
+    following = enqueue(client, group="old")
+    client.finish_many([JobOutcome(client.job_claim(), "deferred", None, "", 60, "new", group_delay_seconds=60)])
+    assert client.job_claim().job_id == following
 
 
 def test_operator_retry_removes_the_deadline(queue: Queue, client: Client, clock: Clock) -> None:

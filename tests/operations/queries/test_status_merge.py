@@ -64,7 +64,7 @@ def test_a_page_of_all_failed_jobs_does_not_visit_the_queues(unaudited: Queue) -
 def test_a_limited_selection_has_the_latest_failures_of_all_queues(unaudited: Queue) -> None:
     failed = fail_jobs(unaudited.principal("a", "a", conductor=True), range(600), each=2)
     selection = unaudited.shampoo.execute(select_jobs(PROJECT_A, "retry", JobFilter(status="failed"), limit=700))
-    assert list(selection.events) == failed[:-701:-1]
+    assert list(selection.events) == failed[-700:]
 
 
 @pytest.mark.parametrize("change", ["added", "removed"])

@@ -11,6 +11,7 @@ from shampoo_queue.contract.errors import Denied, InvalidArgument, JobNotDelayed
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.queries.causes import identify_cause
+from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.operations.queries.triage import JobFilter, group_failures, select_jobs
 from tests.support.cli import Cli
 from tests.support.queue import Clock, Queue
@@ -91,6 +92,25 @@ def test_jobs_that_changed_after_their_selection_are_left_alone(queue: Queue, bo
     assert ops.cancel_many(queued.events, "r").rejected == ((job_id, "job_changed"),)
     assert ops.cancel_many(of_kind.events, "r").succeeded == (job_id,)
     assert ops.retry_many(failed.events).rejected == ((job_id, "job_changed"),)
+
+
+@pytest.mark.usefixtures("clock")  # so that all are created in one millisecond
+def test_bulk_retry_requeues_jobs_in_the_order_of_their_creation(queue: Queue, boss: Client) -> None:
+    job_ids = [job.job_id for job in boss.create_many([{"kind": "k", "project": "p", "max_attempts": 1}] * 120)]
+    claims = boss.claim_many(120)
+    for claim in claims[::-2]:
+        boss.fail(claim)
+    for claim in claims[::2]:
+        boss.release(claim)  # which exhausts it
+    Cli(queue).done("job", "retry", "--kind", "k", "--yes")
+    assert [claim.job_id for claim in boss.claim_many(120)] == job_ids
+
+
+def test_order_of_creation_is_told_only_of_visible_jobs(queue: Queue, boss: Client) -> None:
+    job_ids = fail_job(boss), fail_job(boss, project="q"), "missing"
+    member = queue.principal("member", "p")
+    own, *others = member.execute(run_query(member.caller, "job_creations", *job_ids))
+    assert (own > 0, others) == (True, [0, 0])
 
 
 def test_selection_finds_jobs_that_change_during_the_search(queue: Queue, boss: Client) -> None:

@@ -136,6 +136,9 @@ class Jobs(Turns):
 
     def job_defer(self, fields: Fields) -> Fields:
         job = self._get_leased_job(fields)
+        if 0 < job.start_by <= self.now + fields.get("delay", 0):
+            verb = "retried" if fields.get("delay") or job.attempts > 1 else "started"
+            return self._record_outcome(job, "failed", {"reason": f"not {verb} within its ttl_seconds"})
         job.attempts -= 1
         job.attempt_log.pop()
         if "group" in fields and (fields["group"], fields.get("group_limit", 1)) != (job.group, job.group_limit):

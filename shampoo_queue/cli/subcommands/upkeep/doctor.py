@@ -20,6 +20,7 @@ from shampoo_queue.contract.errors import InvalidArgument, advise_on_setting
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.operations.manage.retention import find_oversized_limits
 from shampoo_queue.operations.queries.probes import find_rejection
+from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.operations.reports.stats import read_info
 from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.util.reading import read_file
@@ -82,6 +83,11 @@ def _warn_of_open_batches(queue: Shampoo) -> None:
 
 
 def _warn_of_memory_limits(queue: Shampoo) -> None:
+    if not (queue.url.startswith(LOCAL_SCHEMES) or queue.execute(run_query(queue.operator, "memory_readable"))):
+        streams.log(
+            "warning: Redis denies INFO in scripts, so saved values ignore maxmemory, and can fill Redis: "
+            "limit each project with 'shampoo settings max_bytes=BYTES', and see docs/how-to/deploy.md"
+        )
     reported = queue.execute(read_info("memory")).get("maxmemory", "")
     if reported == "0" and not queue.url.startswith(LOCAL_SCHEMES):
         streams.log(
