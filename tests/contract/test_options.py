@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 from typing import get_type_hints
 
+from shampoo_queue.app.app import JobSettings
 from shampoo_queue.contract import JobInfo, JobOptions
 from shampoo_queue.contract.options import JOB_OPTIONS, STORED_OPTIONS
 
@@ -21,4 +22,4 @@ def test_job_model_has_every_stored_option() -> None:
 
 def test_guide_has_a_row_for_every_option() -> None:
     first_cells = re.findall(r"^\| (.+?) \|", GUIDE.read_text("utf-8"), re.MULTILINE)
-    assert JOB_OPTIONS.keys() <= set(re.findall(r"`(\w+)`", " ".join(first_cells)))
+    assert JobSettings.__optional_keys__ == set(re.findall(r"`(\w+)`", " ".join(first_cells)))
