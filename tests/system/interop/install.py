@@ -66,7 +66,7 @@ def _install_python(name: str, folder: Path) -> None:
 @click.argument("tier", type=click.Choice(["integration", "all"]), default="integration")
 def main(tier: str) -> None:
     """Install the environments that a test tier needs, unless they are up to date."""
-    for name in ENVIRONMENTS if tier == "all" else ["node"]:
+    for name in ENVIRONMENTS if tier == "all" else ["node", "pydantic-ai"]:
         if not is_installed(name):
             click.echo(f"installing {name}")
             install(name)
