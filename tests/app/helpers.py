@@ -1,11 +1,28 @@
-"""Jobs that return their argument, and an exact description of a value."""
+"""Jobs that return their argument, an exact description of a value, and a job that runs in a test."""
 
 import dataclasses
 from collections import deque
+from collections.abc import Callable
 from datetime import datetime
 from typing import Any
 
 from pydantic import BaseModel
+
+from shampoo_queue import App
+from shampoo_queue.contract import JobInfo
+
+
+def run(
+    app: App, function: Callable[[], Any], *messages: str, max_attempts: int = 1, interrupt: bool = False
+) -> JobInfo:
+    """Run a function as a job that has been sent `True` under each of these names, as far as it gets."""
+    work = app.job(kind="work", max_attempts=max_attempts)(function)
+    with app.testing(interrupt=interrupt) as worker:
+        handle = work.enqueue()
+        for name in messages:
+            handle.send(name, True)
+        worker.drain()
+        return handle.info()
 
 
 def echo_of(annotation: object, received: list[Any] | None = None) -> Any:

@@ -1,12 +1,14 @@
 """`App.testing(interrupt=True)`, and the property that it checks: a resumed job does what an uninterrupted one does."""
 
+import json
 from collections import Counter
-from typing import Any, NamedTuple
 
 import pytest
 
 from shampoo_queue import App, current_job
-from tests.app.generated_jobs import Fleet
+from tests.app.generated_jobs import Fleet, Uninterrupted, answer, finish
+
+pytestmark = pytest.mark.second_run
 
 QUICK_SEEDS = 16
 
@@ -58,24 +60,7 @@ def test_interruption_shows_work_outside_a_step(interrupt: bool, mails: int) -> 
     assert len(sent) == mails
 
 
-class Outcome(NamedTuple):
-    status: str
-    result: Any
-    effects: Counter[str]
-
-
-def run_program(seed: int, interrupt: bool) -> tuple[Outcome, str, int]:
-    fleet = Fleet(seed)
-    with fleet.app.testing(interrupt=interrupt) as worker:
-        handle = fleet.program.enqueue()
-        worker.drain()
-        while name := handle.info().waiting_for:
-            handle.send(name, f"answer to {name}")
-            worker.drain()
-        job = handle.info()
-    return Outcome(job.status, job.result, fleet.effects), job.reason or "", fleet.runs
-
-
+@pytest.mark.parametrize("interrupt", [False, True])
 @pytest.mark.parametrize(
     "seed",
     [
@@ -83,12 +68,18 @@ def run_program(seed: int, interrupt: bool) -> tuple[Outcome, str, int]:
         *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(QUICK_SEEDS, 100)),
     ],
 )
-def test_interrupted_job_gives_the_same_result_and_effects(seed: int) -> None:
-    whole, whole_reason, whole_runs = run_program(seed, interrupt=False)
-    interrupted, reason, runs = run_program(seed, interrupt=True)
-    if whole.status == "completed":
-        assert interrupted == whole, reason
-        assert runs > whole_runs
+def test_job_gives_its_uninterrupted_result_and_effects_or_is_refused(seed: int, interrupt: bool) -> None:
+    fleet, meant = Fleet(seed), Fleet(seed)
+    with fleet.app.testing(interrupt=interrupt) as worker:
+        handle = fleet.program.enqueue()
+        worker.drain()
+        while name := handle.info().waiting_for:
+            handle.send(name, answer(name))
+            worker.drain()
+        job = handle.info()
+    if job.status == "completed":
+        assert json.loads(job.result or "") == finish(meant.part(Uninterrupted(meant), ""))
+        assert fleet.effects == meant.effects
+        assert fleet.runs > 1 or not interrupt
     else:
-        assert "inside a batch's with block" in whole_reason
-        assert (interrupted.status, reason) == ("failed", whole_reason)
+        assert job.status == "failed" and any(refusal in str(job.reason) for refusal in fleet.refusals), job.reason

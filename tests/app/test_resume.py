@@ -9,10 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from shampoo_queue import App, Defer, current_job, errors
+from shampoo_queue import App, Defer, Job, current_job, errors
+from tests.app.helpers import run
 
 if TYPE_CHECKING:
     from fractions import Fraction
+
+pytestmark = pytest.mark.second_run
 
 
 def price(_ratio: Fraction | None = None) -> tuple[Decimal, set[int]]:
@@ -68,6 +71,39 @@ def test_step_that_cannot_be_stored_fails_without_a_retry(app: App, function: Ca
         with pytest.raises(errors.JobFailed, match="the step 'bad'") as failure:
             handle.result()
         assert handle.info().attempts == 1 and "secret" not in failure.value.reason
+
+
+def fill_values(job: Job) -> None:
+    for number in range(17):
+        job.save(str(number), "x" * 1_000_000)
+
+
+@pytest.mark.parametrize(
+    "call,problem",
+    [
+        (lambda job: job.step("x" * 1000, str), "name is longer than"),
+        (lambda job: job.step("outer", job.try_step, "x" * 1000, str), "name is longer than"),
+        (lambda job: job.step("x", "called"), "not the result of calling it"),
+        (lambda job: job.load("x" * 1000), "name is longer than"),
+        (lambda job: job.save("x" * 1000, 1), "name is longer than"),
+        (lambda job: job.save("x", "x" * 2**20), "store it elsewhere"),
+        (lambda job: job.save("x", {1}), "plain JSON"),
+        (fill_values, "store large data elsewhere"),
+        (lambda job: job.receive("x" * 1000), "name is longer than"),
+        (lambda job: job.receive("x", timedelta(days=400)), "timeout must be a number from 0 to"),
+        (lambda job: asyncio.run(job.asave("x", "x" * 2**20)), "store it elsewhere"),
+        (lambda job: asyncio.run(job.areceive("x", timedelta(days=400))), "timeout must be a number from 0 to"),
+    ],
+    ids=range(12),
+)
+def test_call_past_a_limit_fails_without_a_retry(app: App, call: Callable[[Job], Any], problem: str) -> None:
+    job = run(app, lambda: call(current_job()), max_attempts=3)
+    assert (job.status, job.attempts) == ("failed", 1) and problem in str(job.reason)
+
+
+def test_invalid_argument_of_another_call_is_retried(app: App) -> None:
+    job = run(app, lambda: current_job().step("read", lambda: app.client.jobs(limit=-1)), max_attempts=2)
+    assert (job.attempts, job.errors[0].type) == (2, "InvalidArgument")
 
 
 def test_values_and_steps_have_separate_names(app: App) -> None:
