@@ -40,7 +40,7 @@ def swallow(job: Job) -> None:
     ],
 )
 def test_name_without_the_cursor_is_refused_in_the_next_run(app: App, sort: str, use: Callable[[Job], Any]) -> None:
-    turns = []
+    turns: list[int] = []
 
     def work() -> None:
         job = current_job()

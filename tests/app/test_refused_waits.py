@@ -121,7 +121,7 @@ def test_step_beside_a_refused_one_is_stored(app: App) -> None:
 
     job = run(app, work, max_attempts=3)
     assert_refused(job, IN_STEP)
-    assert job.steps == {"pay": True}
+    assert job.steps == ["pay"]
 
 
 def test_task_may_wait_beside_a_step(app: App) -> None:
@@ -207,10 +207,14 @@ def test_only_a_value_that_was_loaded_before_the_enqueue_clears_it(
 ) -> None:
     def work() -> None:
         job = current_job()
-        calls = {"enqueue": lambda _name: mail.enqueue(), "load": job.load, "save": lambda name: job.save(name, 1)}
         for action in actions.split():
-            method, _, name = action.partition(":")
-            calls[method](name)
+            match action.split(":"):
+                case ["load", name]:
+                    job.load(name)
+                case ["save", name]:
+                    job.save(name, 1)
+                case _:
+                    mail.enqueue()
         job.receive("approval")
 
     job = run(app, work, "approval")

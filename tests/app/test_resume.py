@@ -102,7 +102,7 @@ def test_call_past_a_limit_fails_without_a_retry(app: App, call: Callable[[Job],
 
 
 def test_invalid_argument_of_another_call_is_retried(app: App) -> None:
-    job = run(app, lambda: current_job().step("read", lambda: app.client.jobs(limit=-1)), max_attempts=2)
+    job = run(app, lambda: current_job().step("read", lambda: app.client.enqueue(kind="")), max_attempts=2)
     assert (job.attempts, job.errors[0].type) == (2, "InvalidArgument")
 
 
