@@ -25,7 +25,21 @@ stray_decisions: OrderedDict[int, Decision] = OrderedDict()
 class Decision(Exception):
     """The base class of `Fail`, `Release` and `Defer`, with which a handler chooses its job's outcome.
 
-    Once raised, a decision counts even if ``except Exception`` swallows it. Only catching it by name cancels it.
+    Once raised, a decision counts even if ``except Exception`` or ``gather(return_exceptions=True)`` swallows it. The
+    code then goes on, but the decision outranks the handler's return value and its later errors, and the worker logs a
+    warning. A swallowed `Defer` without a delay waits one second.
+
+    Only catching a decision by name cancels it, as ``except Release``, ``except* Release`` and ``suppress(Release)``
+    do, unless the clause always re-raises it. This also applies to middleware.
+
+    The worker tracks the decisions that are created in the job's thread, in its asyncio tasks and in
+    ``asyncio.to_thread``. It also tracks those that a plain handler catches from another thread, as with
+    ``future.result()``. Any other, such as one from ``run_in_executor`` or one that a module creates at import, counts
+    only if it leaves the handler.
+
+    Decisions also work in a task group of asyncio or anyio. If several tasks raise, the worker acts on just one
+    exception. It chooses `Fail` first, then an ordinary exception, then `Release`, and last the `Defer` with the
+    longest delay.
     """
 
     action: ClassVar[Literal["fail", "release", "defer"]]
@@ -111,7 +125,8 @@ class Release(Decision):
         delay_seconds: How long until the job can be claimed again, up to one year. Defaults to 0. If it is negative,
             the job waits for its kind's backoff.
         error: What went wrong in this attempt, stored with the job.
-        group_delay_seconds: How long no worker claims any job of this job's concurrency group, if it has one.
+        group_delay_seconds: How long no worker claims any job of this job's concurrency group, if it has one. A
+            negative value counts as 0.
 
     Raises:
         ValueError: A delay is invalid.

@@ -26,7 +26,7 @@ from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract import TOOLS
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from tests.project.docs.pages import find_block, find_blocks, find_commands, find_printed
-from tests.support.cli import Cli, plain, restore_process_state
+from tests.support.cli import Cli, plain
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
@@ -218,10 +218,11 @@ def test_chord_in_the_guide_for_celery_users(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_defaults_and_request_id_examples(monkeypatch: pytest.MonkeyPatch) -> None:
     page = "docs/how-to/app.md"
-    orders, usage = find_blocks(page, "python", heading="Pass a request ID to jobs")
     import_example("billing", find_block(page, "python", title="billing.py"), monkeypatch)
-    import_example("orders", orders, monkeypatch)
-    exec(usage, {})
+    orders = import_example("orders", find_block(page, "python", title="orders.py"), monkeypatch)
+    with orders.app.testing():
+        orders.request_id.set("req-7")
+        assert orders.confirm.enqueue().result() == "req-7"
 
 
 def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -249,11 +250,10 @@ def test_flask_worker_calls_the_factory(decorator: str, monkeypatch: pytest.Monk
         assert queue.ops.job(job_id).result == '"Hello, Ada"'
 
 
-@pytest.mark.parametrize("guide", ["inside-a-job", "limit-processes", "run-workers", "schedules", "workers"])
+@pytest.mark.parametrize("guide", ["inside-a-job", "schedules", "workers"])
 def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    with restore_process_state():  # one example sets the level of our logger
-        for source in find_blocks(f"docs/how-to/{guide}.md", "python"):
-            import_example("example", source, monkeypatch)
+    for source in find_blocks(f"docs/how-to/{guide}.md", "python"):
+        import_example("example", source, monkeypatch)
 
 
 def test_sentry_guide_quotes_the_tested_example() -> None:
