@@ -22,7 +22,7 @@ from tests.support.servers import wait_until
 pytestmark = pytest.mark.integration
 
 PAGE = "docs/how-to/django.md"
-CELERY_PAGE = "docs/how-to/celery-in-django.md"
+CELERY_PAGE = "docs/how-to/celery-and-rq.md"
 SAFE_JOBS_PAGE = "docs/how-to/safe-jobs.md"
 TESTING_PAGE = "docs/how-to/testing.md"
 
@@ -36,12 +36,10 @@ def find_examples(page: str, heading: str) -> list[str]:
 (TASKS,) = find_examples(PAGE, "Declare a task")
 (ENQUEUE,) = find_examples(PAGE, "Enqueue a task")
 (ON_COMMIT,) = find_examples(PAGE, "Enqueue inside a transaction")
-(TESTING,) = find_examples(TESTING_PAGE, "Test Django tasks")
 (SQLITE,) = find_examples(PAGE, "Use SQLite")
 (TASK_OPTIONS,) = find_examples(PAGE, "Retries, limits and schedules")
 (OPTIONS,) = find_examples(PAGE, "Configure the backend")
-EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER = find_examples(TESTING_PAGE, "Run Django tasks eagerly")
-CONTEXT_TASK, CONTEXT_CALLS = find_examples(CELERY_PAGE, "Call a task that takes a context")
+EAGER_BACKEND, TESTING = find_examples(TESTING_PAGE, "Run Django tasks eagerly")
 PROGRESS_TASK, PROGRESS_VIEW = find_examples(CELERY_PAGE, "Show progress in a view")
 _, SET_PRICE = find_examples(SAFE_JOBS_PAGE, "Enqueue in the transaction")
 (LOCKED_TASK,) = find_examples(SAFE_JOBS_PAGE, "Give locks a timeout")
@@ -131,9 +129,10 @@ class Adding(TestCase):
 
 
 def test_settings_for_tests_keep_tasks_from_the_real_queue() -> None:
+    append("mysite/backends.py", EAGER_BACKEND)
     append("mysite/testing.py", TESTING)
     append("mysite/tests.py", TEST_CASE)
-    (command,) = re.findall(r"`python (manage.py test .*?)`", find_section(TESTING_PAGE, "Test Django tasks"))
+    (command,) = re.findall(r"`python (manage.py test .*?)`", find_section(TESTING_PAGE, "Run Django tasks eagerly"))
     with Shampoo.connect() as queue:
         run(*command.split())
         assert not queue.ops.profile_exists()
@@ -248,16 +247,11 @@ print(export.using(run_after=timezone.now() + timedelta(seconds=60), queue_name=
 
 def test_eager_backend_runs_a_delayed_task_that_reports_progress() -> None:
     append("mysite/backends.py", EAGER_BACKEND)
-    append("mysite/settings.py", EAGER_SETTINGS + ALWAYS_EAGER)
+    append("mysite/testing.py", TESTING)
     append("mysite/tasks.py", PROGRESS_TASK)
-    assert run("manage.py", "shell", "--command", DELAYED_EXPORT).split()[-1] == "SUCCESSFUL"
-
-
-def test_task_that_takes_a_context_runs_without_a_worker() -> None:
-    append("mysite/backends.py", EAGER_BACKEND)
-    append("mysite/settings.py", EAGER_SETTINGS)
-    append("mysite/tasks.py", CONTEXT_TASK)
-    run("manage.py", "shell", "--command", CONTEXT_CALLS)  # the example has the assertions
+    assert (
+        run("manage.py", "shell", "--settings=mysite.testing", "--command", DELAYED_EXPORT).split()[-1] == "SUCCESSFUL"
+    )
 
 
 PROGRESS_URL = """
