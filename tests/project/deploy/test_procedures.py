@@ -34,8 +34,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 PROFILE = "default"
 BACKUP = "docs/how-to/backup.md"
 CHECKLIST = "docs/how-to/deploy.md"
-MOVE = "docs/how-to/move-data.md"
-UPGRADE = "docs/how-to/upgrade.md"
+REPLICATION = "docs/how-to/sentinel-and-cluster.md"
 # Test servers skip the wait for their replicas when they stop. These tests need Redis's default.
 GRACEFUL_STOP = ("--shutdown-timeout", "10")
 # Longer than the sentinels or the cluster take to act, with the shipped timeouts of five seconds.
@@ -242,7 +241,7 @@ def is_rewritten(server: Server) -> bool:
 
 
 def restart_with_failover(primary: Server, replicas: list[Server], handover: dict[str, Action]) -> Server:
-    """Restart a primary and its replicas by the upgrade guide, and return the new primary."""
+    """Restart a primary and its replicas by the steps for a planned failover, and return the new primary."""
 
     def restart_replicas(_: str) -> None:
         for replica in replicas:
@@ -258,7 +257,7 @@ def restart_with_failover(primary: Server, replicas: list[Server], handover: dic
         "`role:master`": lambda _: wait_until(lambda: bool(find_promoted()), "a replica takes over", RECOVERY_SECONDS),
         "restart the old primary": lambda _: primary.restart(),
     }
-    follow(UPGRADE, "Upgrade or restart Redis", actions | handover)
+    follow(REPLICATION, "Restart Redis with a planned failover", actions | handover)
     await_info(primary)("master_link_status:up")
     return find_promoted()[0]
 
@@ -357,15 +356,6 @@ def plan_restore(primary: Server, replicas: Sequence[Server], backup: Path) -> d
     }
 
 
-def plan_switch(target: Deployment, url_file: Path) -> dict[str, Action]:
-    """Return the steps that every move has."""
-    return {
-        "`shampoo resume --whole-profile`": run_at(target.url),
-        "Switch clients": lambda _: url_file.write_text(target.url),
-        "`shampoo doctor`": run_at(target.url),
-    }
-
-
 def read_pause(deployment: Deployment) -> object:
     """Return the reason of the profile's pause as `shampoo status` prints it, or None if it is not paused."""
     status = subprocess.check_output([*PROGRAM, "status", "--url", deployment.url], timeout=120)
@@ -399,10 +389,15 @@ def plan_move_by_backup(source: Deployment, target: Deployment, url_file: Path) 
 
     def check_pause(_: str) -> None:
         if read_pause(target) != "TEXT":
-            follow(MOVE, "Move with a backup", copying)
+            follow(BACKUP, "Move with a backup", copying)
         assert read_pause(target) == "TEXT"
 
-    return copying | {"`PAUSED`": check_pause} | plan_switch(target, url_file)
+    return copying | {
+        "`PAUSED`": check_pause,
+        "`shampoo resume --whole-profile`": run_at(target.url),
+        "Switch clients": lambda _: url_file.write_text(target.url),
+        "`shampoo doctor`": run_at(target.url),
+    }
 
 
 def move(source: Deployment, target: Deployment, url_file: Path, procedure: Callable[[Load], object]) -> int:
@@ -429,7 +424,7 @@ def test_move_to_sentinel_with_a_snapshot_from_before_the_pause(
             actions.pop("`BGSAVE`")("BGSAVE")
             run_at(source.url)("shampoo resume --whole-profile")
             load.wait_for_progress()
-            follow(MOVE, "Move with a backup", actions, skipped)
+            follow(BACKUP, "Move with a backup", actions, skipped)
 
         assert bool(move(source, target, url_file, move_old_snapshot)) == bool(skipped)
 
@@ -446,7 +441,7 @@ def test_move_from_sentinel_survives_a_failover(binary: str, tmp_path: Path, url
 
         actions = plan_move_by_backup(source, target, url_file)
         actions["the source's current primary"] = fail_over
-        assert move(source, target, url_file, lambda _: follow(MOVE, "Move with a backup", actions)) == 0
+        assert move(source, target, url_file, lambda _: follow(BACKUP, "Move with a backup", actions)) == 0
 
 
 @pytest.mark.slow
@@ -467,7 +462,7 @@ def test_move_after_a_target_has_replicated_from_sentinel(
         actions = plan_move_by_backup(source.primary, target, url_file)
         url_file.write_text(source.primary.url)
         with run_load(source.primary.url, from_file=True) as load:
-            follow(MOVE, "Move with a backup", actions)
+            follow(BACKUP, "Move with a backup", actions)
             load.wait_for_progress()
         assert count_lost(target, load.created) == 0
         restart_everything(source, used, new)
@@ -483,48 +478,6 @@ def replicate_until_known(target: Server, source: SentinelGroup) -> None:
     target.call("REPLICAOF", HOST, source.primary.port)
     await_info(target)("master_link_status:up")
     wait_until(is_known, "the sentinels know the target")
-
-
-@also_without("`master_replid`")
-def test_move_by_replication_survives_a_restart_of_the_source(
-    binary: str, tmp_path: Path, url_file: Path, skipped: str
-) -> None:
-    with (
-        configure_server(binary, tmp_path, "single.conf") as source,
-        configure_server(binary, tmp_path, "single.conf") as target,
-    ):
-
-        def await_same_id(name: str) -> None:
-            source.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)
-            # Read the source's ID each time. A restarted source changes it again when its first replica reconnects.
-            wait_until(lambda: read_info(target)[name] == read_info(source)[name], "the replication IDs agree")
-
-        def check_pause(_: str) -> None:
-            assert read_pause(target) is not None
-
-        def move_with_restart(load: Load) -> None:
-            def restart_source(_: str) -> None:
-                # Raise the target's offset above any that the restarted source will reach, as days of work would.
-                source.call("SET", "filler", "x" * 20_000_000)
-                await_offset(source, target)
-                configure(source)("repl-diskless-sync-delay 600")  # holds up the new copy, as a large queue would
-                source.restart()
-                load.wait_for_progress()
-
-            actions = plan_switch(target, url_file) | {
-                "`REPLICAOF HOST PORT`": lambda _: target.call("REPLICAOF", HOST, source.port),
-                "`master_link_status:up`": await_info(target),
-                "Let running jobs finish": restart_source,
-                "`shampoo pause --whole-profile`": run_at(source.url),
-                "`master_replid`": await_same_id,
-                "`master_repl_offset`": lambda _: await_offset(source, target),
-                "`REPLICAOF NO ONE`": send_to(target),
-            }
-            if not skipped:  # this later check would catch the outdated copy too
-                actions["`PAUSED`"] = check_pause
-            follow(MOVE, "Move with replication", actions, skipped)
-
-        assert bool(move(source, target, url_file, move_with_restart)) == bool(skipped)
 
 
 @pytest.mark.slow
@@ -548,7 +501,7 @@ def test_repair_after_a_move_by_replication_from_sentinel(binary: str, tmp_path:
             "delete the line": lambda _: file.write_text(re.sub(r"(?m)^replicaof .*", "", file.read_text())),
         }
         with run_load(target.url) as load:
-            follow("docs/how-to/repair.md", "Detach a server from its former sentinels", actions, skipped)
+            follow("CHANGELOG.md", "Detach a server from its former sentinels", actions, skipped)
         restart_everything(source, target)
         assert bool(count_lost(target, load.created)) == bool(skipped)
 

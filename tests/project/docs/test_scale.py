@@ -1,4 +1,4 @@
-"""Follow the scaling guide on a three-node cluster."""
+"""Follow the guide that spreads projects over a cluster, on three nodes."""
 
 import json
 import subprocess
@@ -14,7 +14,7 @@ from tests.support.cli import PROGRAM
 from tests.support.http_server import RunningServer
 from tests.support.servers import Cluster, valkey
 
-PAGE = "docs/scale.md"
+PAGE = "docs/how-to/sentinel-and-cluster.md"
 
 
 @pytest.fixture
