@@ -1,4 +1,4 @@
-"""Run the examples in docs/redis-cli.md and compare their output with the page."""
+"""Run the examples in docs/redis-cli.md, and handle other incidents with the commands in its table."""
 
 import asyncio
 import os
@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.generate import ROOT
 from shampoo_queue import AttemptError
 from shampoo_queue.worker import Job, Worker
 from tests.project.docs.pages import find_section
@@ -37,18 +38,27 @@ class Reader:
         self._setup = f'redis-cli() {{ {require("redis-cli")} -c -p {port} "$@"; }}\n'
 
     def run(self, *examples: tuple[str, str]) -> None:
-        """Run the examples. The expected lines of each must appear in order."""
+        """Run examples of the page."""
         assert examples
         for commands, expected in examples:
             self.not_run.remove((commands, expected))
-            shell = ["bash", "-euc", self._setup + commands]
-            output = subprocess.check_output(shell, env=os.environ | self.ids, text=True, timeout=60)
-            lines = iter(output.splitlines())
-            for line in expected.splitlines():
-                pattern = re.sub(r"\\\$([A-Z]+)", r"(?P<\1>[0-9a-f-]{36}|[0-9]+)", re.escape(line).replace("…", ".+"))
-                match = next(filter(None, map(re.compile(pattern).fullmatch, lines)), None)
-                assert match, f"{commands}\ndid not print {line!r}:\n{output}"
-                self.ids |= match.groupdict()
+            self.check(commands, *expected.splitlines())
+
+    def call(self, command: str, *expected: str) -> None:
+        """Run a command of the page's table, which is given without its prefix and profile."""
+        name, _, arguments = command.partition(" ")
+        self.check(f"redis-cli FCALL shampoo_{name} 1 default {arguments}", *expected)
+
+    def check(self, script: str, *expected: str) -> None:
+        """Run a script. The expected lines must appear in order."""
+        shell = ["bash", "-euc", self._setup + script]
+        output = subprocess.check_output(shell, env=os.environ | self.ids, text=True, timeout=60)
+        lines = iter(output.splitlines())
+        for line in expected:
+            pattern = re.sub(r"\\\$([A-Z]+)", r"(?P<\1>[0-9a-f-]{36}|[0-9]+)", re.escape(line).replace("…", ".+"))
+            match = next(filter(None, map(re.compile(pattern).fullmatch, lines)), None)
+            assert match, f"{script}\ndid not print {line!r}:\n{output}"
+            self.ids |= match.groupdict()
 
 
 @contextmanager
@@ -87,11 +97,15 @@ def follow_incidents(queue: Queue, reader: Reader) -> None:
     queue.shampoo.ops.limit_kind("delivery", 1)
     first, second = order(15), order(16)
     reader.run(*find_examples("Run a command"))
-    *diagnosis, check = find_examples("Incident: no worker")
-    reader.run(*diagnosis)
+    warning = "warning: no worker serves this kind in this project"
+    counts = "delivery in shop: 2 queued, limit 1"
+    reader.call(
+        "status", "profile: running", "live workers: 0", counts, f"  {warning}", "  oldest waiting: $WAITING due … ago"
+    )
+    reader.call("explain $WAITING", "reason: claimable", warning)
     with run_worker(queue):
         wait_for(second, "completed")
-        reader.run(check)
+        reader.call("job $WAITING", "status: completed")
 
         hung, behind = order(17), order(18)
         wait_for(hung, "claimed")
@@ -107,7 +121,9 @@ def follow_dead_executor_incident(queue: Queue, reader: Reader) -> None:
     client = queue.shampoo.client("app", holder="host-2/815")
     job_id = client.job_create(kind="build", project="shop").job_id
     client.job_claim(kind="build", lease_seconds=3600)
-    reader.run(*find_examples("Incident: a dead executor holds a job"))
+    reader.call("status", "build in shop: 0 queued, 1 claimed", "  longest running: $HELD claimed … ago by host-2/815")
+    reader.call("job $HELD", "status: claimed", "fence: $FENCE")
+    reader.call("release $HELD $FENCE BY ada", "$HELD: released", "status: queued")
     assert client.complete(client.job_claim(kind="build")).job_id == job_id
 
 
@@ -120,8 +136,20 @@ def follow_lane_incident(queue: Queue, reader: Reader) -> None:
     client.lane_review(lane_id=lane_id, decision="submit")
     job_id = client.job_create(kind="review", lane_id=lane_id).job_id
     client.fail(client.job_claim(), reason="the model is overloaded")
-    reader.run(*find_examples("Incident: a lane does not merge"))
+    reader.call("lanes done", "$LANE: project shop, state done, review pending, merge -, assignee app, branch search")
+    reader.call(
+        "lane $LANE",
+        "review_state: pending",
+        "newest jobs: 1 shown",
+        "  $REVIEW review: failed, the model is overloaded",
+    )
     assert (reader.ids["LANE"], reader.ids["REVIEW"]) == (lane_id, job_id)
+
+
+def test_table_lists_every_command() -> None:
+    commands = re.findall(r"usage = '(\w+)", (ROOT / "lua/cli/commands.lua").read_text("utf-8"))
+    first_column = "".join(re.findall(r"^\|.*?\|", find_section(PAGE, "Commands"), re.MULTILINE))
+    assert set(re.findall(r"`shampoo_(\w+)", first_column)) == {"help", *commands}
 
 
 @pytest.mark.integration
@@ -139,11 +167,20 @@ def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Ser
         client.job_create(kind="invoice", project="shop")
         error = AttemptError("TimeoutError", "no response", "Traceback (most recent call last):\n  ...")
         client.fail(client.job_claim(), error=error)
-        for heading in ("Read errors", "Retry a kind or a batch", "Read the newest history", "Make changes"):
-            reader.run(*find_examples(heading))
+        reader.call("failures", "$FAILED invoice: TimeoutError: no response")
+        reader.call("job $FAILED", "status: failed", "detail: Traceback (most recent call last):")
+        reader.call("retry_kind invoice BY ada", "requeued: 1")
+        (newest_events,) = re.findall(r"`(XREVRANGE .*?)`", find_section(PAGE, "Commands"))
+        reader.check(f"redis-cli {newest_events}", "event", "job.failed", "entity", "$FAILED")
+        reader.call("pause delivery", "delivery: paused")
+        reader.call("resume delivery", "delivery: running")
+        reader.call("pause_profile investigating", "profile: paused")
+        reader.call("resume_profile", "profile: running")
 
         ask(client, kind="refund", project="shop", steps={"quote": {"amount": 40}})
-        reader.run(*find_examples("Answer a job that waits"))
+        reader.call("waiting", "$ASKING refund: waits for approval since … ago")
+        reader.call("job $ASKING", 'step quote: {"amount": 40}')
+        reader.call("send $ASKING approval true BY ada", "$ASKING: sent")
 
         for node in nodes:
             node.call("ACL", "SETUSER", "default", "-fcall", "-function")
