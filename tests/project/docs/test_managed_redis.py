@@ -1,4 +1,4 @@
-"""Run the deployment guide's ACL rule and limits on a Redis that finished jobs could fill."""
+"""Run the guides' ACL rule and retention limits on a Redis that finished jobs could fill."""
 
 import re
 from pathlib import Path
@@ -24,7 +24,7 @@ def test_finished_jobs_do_not_fill_a_small_redis(tmp_path: Path, denies_info: bo
     settings = []
     if denies_info:
         options.append("-info")
-        settings = find_commands(PAGE, "shampoo", heading="If your provider disables INFO")
+        settings = find_commands("docs/how-to/retention-and-quotas.md", "shampoo", heading="A small or shared Redis")
     with Server(require("redis-server"), tmp_path, *options) as server:
         queue = open_queue(f"redis://app:secret@{HOST}:{server.port}")
         with queue.shampoo:
