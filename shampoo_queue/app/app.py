@@ -31,6 +31,7 @@ from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.handlers import ELSEWHERE, PROCESS_OPTIONS, ExecutionOptions, check_handler_options
 from shampoo_queue.worker.inline import InlineWorker
+from shampoo_queue.worker.outside_jobs import sharing_process
 from shampoo_queue.worker.runtime.project_scope import is_several
 from shampoo_queue.worker.worker import parse_projects
 
@@ -358,7 +359,9 @@ class App:
         """Run a worker in this process, for some `kinds` or all. [`Worker.run`][] describes the options."""
         self.connection.may_start_server = True
         warn_of_bad_annotations(self.jobs, kinds)
-        return self.worker.only(kinds).run(self.queue, **options)
+        projects = options.get("projects")
+        with sharing_process(names_several=projects is not None and is_several(parse_projects(projects))):
+            return self.worker.only(kinds).run(self.queue, **options)
 
     def testing(self, *, interrupt: bool = False) -> AbstractContextManager[InlineWorker]:
         """Switch to an empty in-memory queue for a `with` block. Needs the `memory` extra.

@@ -5,6 +5,7 @@ import json
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from shampoo_queue.app.connection import LazyConnection
@@ -13,9 +14,9 @@ from shampoo_queue.contract.errors import JobAlreadyTerminal
 from shampoo_queue.contract.habits import explain_missing
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import is_number
-from shampoo_queue.operations.jobs.values import SEND_IN_TRANSACTION
+from shampoo_queue.operations.jobs.values import Message, send_text
 from shampoo_queue.operations.jobs.waiting import result_json
-from shampoo_queue.util.django_state import TransactionIsOpen, ais_in_transaction
+from shampoo_queue.util.django_state import asend_after_commit, send_after_commit
 from shampoo_queue.worker.invoke import find_running_job
 
 log = logging.getLogger("shampoo_queue")
@@ -123,19 +124,37 @@ class JobHandle[R]:
 
         Only the first message of a name counts. Sending an equal one again does nothing.
 
+        In a Django transaction, the message waits for the last commit, unless `on_commit` is False. The commit then
+        raises the queue's errors.
+
         Raises:
-            InvalidArgument: A Django transaction is open, which would not undo this, and `on_commit` is not False.
+            InvalidArgument: The message would wait for a commit, but Django's autocommit is off.
             MessageRefused: The job has another message of this name, or its wait for it has timed out.
             JobAlreadyTerminal: The job has ended.
             Denied: The caller may not cancel the job.
         """
-        self._connection.client.send(self.job_id, name, value, on_commit=on_commit)
+        send = partial(self._send_now, message := Message.prepare(name, value))
+        if on_commit is False or not send_after_commit(send, message.describe(self._known_id)):
+            send()
 
     async def asend(self, name: str, value: Any = None, *, on_commit: bool | None = None) -> None:
         """Like `send`, for asyncio."""
-        if on_commit is not False and await ais_in_transaction():
-            raise TransactionIsOpen(SEND_IN_TRANSACTION)
-        await self._connection.async_client.send(self.job_id, name, value, on_commit=False)
+        send = partial(self._asend_now, message := Message.prepare(name, value))
+        if on_commit is False or not await asend_after_commit(send, message.describe(self._known_id)):
+            await send()
+
+    @property
+    def _known_id(self) -> str:
+        """The ID, without a call. Until its commit, a job with a unique key has no final one."""
+        return self.job_id
+
+    def _send_now(self, message: Message) -> None:
+        client = self._connection.client
+        client.execute(send_text(client.caller, self._known_id, *message))
+
+    async def _asend_now(self, message: Message) -> None:
+        client = self._connection.async_client
+        await client.execute(send_text(client.caller, self._known_id, *message))
 
     if not TYPE_CHECKING:  # a type checker that saw `__getattr__` would accept any misspelled attribute
         __getattr__ = explain_missing(_HANDLE_HINTS)

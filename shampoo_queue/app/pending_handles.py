@@ -13,6 +13,7 @@ from shampoo_queue.contract import JobInfo
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, Unavailable
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import is_number
+from shampoo_queue.operations.jobs.values import Message
 from shampoo_queue.outbox.shipment import Shipment, State
 from shampoo_queue.util.clock import now
 
@@ -100,15 +101,19 @@ class PendingHandle[R](JobHandle[R]):
         with self._explaining() as handle:
             return handle.cancel(reason)
 
-    def send(self, name: str, value: Any = None, *, on_commit: bool | None = None) -> None:
-        self.flush()
-        with self._explaining() as handle:
-            handle.send(name, value, on_commit=on_commit)
+    @property
+    def _known_id(self) -> str:
+        return self.provisional_id
 
-    async def asend(self, name: str, value: Any = None, *, on_commit: bool | None = None) -> None:
+    def _send_now(self, message: Message) -> None:
+        self.flush()
+        with self._explaining():
+            super()._send_now(message)
+
+    async def _asend_now(self, message: Message) -> None:
         await self.aflush()
-        with self._explaining() as handle:
-            await handle.asend(name, value, on_commit=on_commit)
+        with self._explaining():
+            await super()._asend_now(message)
 
     def flush(self) -> None:
         """Send the job if it is still in the outbox. Raises `JobNotFound` if it stays there."""

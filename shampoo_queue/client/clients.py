@@ -1,15 +1,18 @@
 """The methods of a principal's client. Each is documented at its operation."""
 
 from collections.abc import Sequence
+from typing import Any
 
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
 from shampoo_queue.client.claim_tracking import track_claims, track_tool_claims
+from shampoo_queue.contract.results import JobSendResult
 from shampoo_queue.operations import batch_loading, batches, lanes, schedules, tools
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import bulk, claims, creation, logs, values, waiting
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.scope import list_grants
 from shampoo_queue.storage.protocol import Operation
+from shampoo_queue.util.django_state import asend_after_commit, send_after_commit
 
 
 class _ClientMethods[Execute]:
@@ -54,7 +57,6 @@ class _ClientMethods[Execute]:
     wait = Method(waiting.wait)
     result = Method(waiting.result)
     cancel = Method(tools.cancel)
-    send = Method(values.send)
     retry = Method(tools.retry)
 
     # Batches
@@ -121,6 +123,31 @@ class Client(_ClientMethods[SyncExecute], Blocking):
         """Run a low-level operation. `projects` are those that it creates in, which the local principal is granted."""
         return self._execute(self.caller.with_setup(operation, projects))
 
+    def send(self, job_id: str, name: str, value: Any = None, *, on_commit: bool | None = None) -> JobSendResult:
+        """Send a job a message of plain JSON, which `Job.receive` returns. A deferred job becomes due.
+
+        Only the first message of a name counts. Sending an equal one again is no error, and sets `duplicate`.
+
+        In a Django transaction, the message waits for the last commit, unless `on_commit` is False. The result then
+        says nothing of the job, and the commit raises the queue's errors.
+
+        Raises:
+            InvalidArgument: The message would wait for a commit, but Django's autocommit is off.
+            Denied: The caller may not cancel the job.
+            JobNotFound: The job is missing or outside the caller's grants.
+            JobAlreadyTerminal: The job has ended.
+            MessageRefused: The job has another message of this name, or its wait for it has timed out.
+            LimitReached: The job has no room for the message.
+        """
+        message = values.Message.prepare(name, value)
+
+        def send() -> JobSendResult:
+            return self.execute(values.send_text(self.caller, job_id, *message))
+
+        if on_commit is False or not send_after_commit(send, message.describe(job_id)):
+            return send()
+        return JobSendResult(job_id=str(job_id), name=name, duplicate=False)
+
 
 class AsyncClient(_ClientMethods[AsyncExecute], Async):
     """The methods of `Client`, as coroutines."""
@@ -128,3 +155,14 @@ class AsyncClient(_ClientMethods[AsyncExecute], Async):
     async def execute[T](self, operation: Operation[T], projects: Sequence[object] = ()) -> T:
         """Run a low-level operation, like `Client.execute`."""
         return await self._execute(self.caller.with_setup(operation, projects))
+
+    async def send(self, job_id: str, name: str, value: Any = None, *, on_commit: bool | None = None) -> JobSendResult:
+        """Send a job a message, like `Client.send`."""
+        message = values.Message.prepare(name, value)
+
+        async def send() -> JobSendResult:
+            return await self.execute(values.send_text(self.caller, job_id, *message))
+
+        if on_commit is False or not await asend_after_commit(send, message.describe(job_id)):
+            return await send()
+        return JobSendResult(job_id=str(job_id), name=name, duplicate=False)

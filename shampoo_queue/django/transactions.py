@@ -16,24 +16,32 @@ from shampoo_queue.django.databases import APP_NAME, find_layout
 from shampoo_queue.django.outbox_table import STORE, DjangoStore, DjangoTable
 from shampoo_queue.outbox.outbox import Outbox
 from shampoo_queue.outbox.shipment import Shipment
+from shampoo_queue.util.django_state import list_open_databases
+from shampoo_queue.worker.resume.transactions import may_not_run_again
 
-CURES = (
-    "Add 'shampoo_queue.django' to INSTALLED_APPS and run 'manage.py migrate', or send the job at once: with "
-    "options(on_commit=False) for an App's job, and with the backend's option 'enqueue_on_commit': False for a task"
+type AddCallback = Callable[[Callable[[], None]], None]
+
+_AT_ONCE = (
+    "or send the job at once: with options(on_commit=False) for an App's job, and with the backend's option "
+    "'enqueue_on_commit': False for a task"
 )
 
 
 class DjangoAdapter:
     """The `TransactionAdapter` of this thread. Get it from `find_transaction`.
 
-    Args:
+    Attributes:
         hooks: By the alias of each database in a transaction, what registers a callback for its commit.
-        is_test: Whether the jobs go to a test's queue.
     """
 
-    def __init__(self, hooks: dict[str, Callable[[Callable[[], None]], None]], *, is_test: bool) -> None:
-        self._hooks = hooks
-        self._is_test = is_test
+    def __init__(self, hooks: dict[str, AddCallback]) -> None:
+        self.hooks = hooks
+        self._databases = [alias for alias in hooks if alias not in find_layout().replicas]
+
+    @property
+    def is_manual(self) -> bool:
+        """Whether one of the databases has autocommit off."""
+        return _has_manual(self._databases)
 
     def add(self, shipment: Shipment, then: Callable[[], object] = lambda: None) -> None:
         """See `TransactionAdapter.add`. ``then`` is called once the jobs are sent or left to the sweeps.
@@ -41,13 +49,16 @@ class DjangoAdapter:
         Raises:
             ConfigurationError: No open database can take the rows, or autocommit is off and one of them cannot.
         """
+        databases = self._databases
+        if not databases:  # a transaction on a replica has nothing to lose
+            shipment.outbox = None
         outbox = shipment.outbox
-        databases = [alias for alias in self._hooks if alias not in find_layout().replicas]
-        if outbox is None and not self._is_test:
-            raise _refuse(dict.fromkeys(self._hooks, "the app is not installed"))
-        saved = _save(outbox, shipment, databases) if outbox else []
+        if outbox:
+            saved = _save(outbox, shipment, databases)
+        else:  # a test writes no row, but is refused where production would be
+            _require_outbox(own := list_open_databases(), _find_exclusions(own))
         # Django calls nothing at a `commit()` with autocommit off, so the sweeps send such jobs.
-        if outbox and _has_manual(databases):
+        if outbox and self.is_manual:
             shipment.note_unknown(threading.get_ident())
             outbox.sweeper.wake_if_due()
             then()
@@ -61,25 +72,27 @@ class DjangoAdapter:
                 shipment.note_sent()
             then()
 
-        shipment.note_open(threading.get_ident(), self._after_commits(send))
+        shipment.note_open(threading.get_ident(), self.call_after_commits(send))
 
     async def aadd(self, shipment: Shipment) -> None:
         await sync_to_async(self.add)(shipment)
 
-    def _after_commits(self, function: Callable[[], None]) -> Callable[[], bool]:
+    def call_after_commits(self, function: Callable[[], None]) -> Callable[[], bool]:
         """Call a function when the last database has committed, or never if one rolls back. Return whether one is open.
 
         Django forgets a callback when the `atomic` block in which it was added is rolled back, so that counts too.
         """
-        waiting = {alias: connections[alias] for alias in self._hooks}
+        waiting = {alias: connections[alias] for alias in self.hooks}
 
         def committed(alias: str) -> None:
             waiting.pop(alias, None)
             if not waiting:
                 function()
 
+        if not waiting:
+            function()
         ours = {alias: partial(committed, alias) for alias in waiting}
-        for alias, hook in self._hooks.items():
+        for alias, hook in self.hooks.items():
             hook(ours[alias])
         # Django only appends to this list, and replaces it at a commit and at any rollback. That saves most searches.
         lists = {alias: connection.run_on_commit for alias, connection in waiting.items()}
@@ -94,14 +107,13 @@ class DjangoAdapter:
         return lambda: any(starmap(is_open, list(waiting.items())))
 
 
-def find_transaction(*, is_test: bool, skips_test_case: bool = False) -> DjangoAdapter | None:
+def find_transaction(*, skips_test_case: bool = False) -> DjangoAdapter | None:
     """Return this thread's open transactions, if it has any.
 
     Args:
-        is_test: Whether the jobs go to a test's queue.
         skips_test_case: Whether the transaction that `TestCase` opens around a test does not count.
     """
-    hooks: dict[str, Callable[[Callable[[], None]], None]] = {}
+    hooks: dict[str, AddCallback] = {}
     open_connections = connections.all(initialized_only=True)
     if not connections.settings[DEFAULT_DB_ALIAS]["AUTOCOMMIT"]:  # it is in a transaction even before its first query
         open_connections.append(connections[DEFAULT_DB_ALIAS])
@@ -117,7 +129,12 @@ def find_transaction(*, is_test: bool, skips_test_case: bool = False) -> DjangoA
                 hooks[connection.alias] = partial(_on_commit, connection)
         elif blocks:
             hooks[connection.alias] = partial(_on_commit, connection)
-    return DjangoAdapter(hooks, is_test=is_test) if hooks else None
+    if not hooks:  # in a `TestCase`, a block without a savepoint has no hook, but in production it needs an outbox
+        return DjangoAdapter(hooks) if list_open_databases() else None
+    # Steps and saves are allowed in a replica's transaction. A job that waited for it could be lost behind one of them.
+    if hooks.keys() <= find_layout().replicas and may_not_run_again():
+        return None
+    return DjangoAdapter(hooks)
 
 
 def find_store() -> DjangoStore | None:
@@ -141,27 +158,46 @@ def _has_manual(databases: Sequence[str]) -> bool:
 def _save(outbox: Outbox, shipment: Shipment, databases: Sequence[str]) -> list[str]:
     """Write the jobs in the transactions of these databases. Return those that took them."""
     columns = outbox.build_rows(shipment.jobs)
-    problems = {}
+    problems = _find_exclusions(databases)
     for alias in databases:
-        if alias not in find_layout().outboxes:
-            problems[alias] = "a router's allow_migrate excludes the app"
-        elif connections[alias].needs_rollback:
-            problems[alias] = "its transaction can only roll back"
-        elif problem := DjangoTable(alias).insert(columns, databases):
+        if alias not in problems and (problem := DjangoTable(alias).insert(columns, databases)):
             problems[alias] = problem
-    saved = [alias for alias in databases if alias not in problems]
-    if not saved or (problems and _has_manual(databases)):
-        raise _refuse(problems)
+    _require_outbox(databases, problems)
     for alias, problem in problems.items():
         if alias in find_layout().outboxes and not connections[alias].needs_rollback:
             _warn_of_table(alias, problem)
     shipment.note_saved()
-    return saved
+    return [alias for alias in databases if alias not in problems]
 
 
-def _refuse(problems: dict[str, str]) -> ConfigurationError:
-    causes = "; ".join(f"database {alias}: {problem}" for alias, problem in problems.items()) or "it is on a replica"
-    return ConfigurationError(f"this transaction has no outbox, so an outage could lose its job ({causes}). {CURES}")
+def _find_exclusions(databases: Sequence[str]) -> dict[str, str]:
+    """Return why some of these databases cannot take a row, as far as that is known without a query."""
+    problems = {}
+    for alias in databases:
+        if find_store() is None:
+            problems[alias] = "the app is not installed"
+        elif alias not in find_layout().outboxes:
+            problems[alias] = "a router's allow_migrate excludes the app"
+        elif connections[alias].needs_rollback:
+            problems[alias] = "its transaction can only roll back"
+    return problems
+
+
+def _require_outbox(databases: Sequence[str], problems: dict[str, str]) -> None:
+    """Raise `ConfigurationError` if all the databases have a problem, or if any has one while autocommit is off."""
+    if not problems or (len(problems) < len(databases) and not _has_manual(databases)):
+        return
+    causes = "; ".join(f"database {alias}: {problem}" for alias, problem in problems.items())
+    cure = f"Add {APP_NAME!r} to INSTALLED_APPS and run 'manage.py migrate'"
+    if find_store():
+        alias = next(iter(problems))
+        cure = (
+            f"Create its table with 'manage.py migrate --database {alias}', or enqueue after the commit, "
+            f"with transaction.on_commit(..., using={alias!r})"
+        )
+    raise ConfigurationError(
+        f"this transaction has no outbox, so an outage could lose its job ({causes}). {cure}, {_AT_ONCE}"
+    )
 
 
 def _send_saved(outbox: Outbox, job_ids: Sequence[str], databases: Sequence[str], saved: Sequence[str]) -> bool:

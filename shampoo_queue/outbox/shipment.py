@@ -32,7 +32,7 @@ class Shipment:
     """The jobs of one call. An adapter reports what happens to them.
 
     Args:
-        outbox: Where to save them. A test has none, and keeps them in memory until the commit.
+        outbox: Where to save them. A test has none, and neither has a replica: they stay in memory until the commit.
         connect: Returns the client that creates them if they are not saved.
 
     Attributes:
@@ -89,7 +89,7 @@ class Shipment:
         self._state = State.SENT
 
     def create_unsaved(self) -> None:
-        """Create the jobs of a test, which have no rows. Raises the first error, like `Client.enqueue`."""
+        """Create jobs that have no rows. Raises the first error, like `Client.enqueue`."""
         errors: dict[str, CallError] = {}
         for jobs in batched(self.jobs, PAGE_ROWS, strict=False):
             errors |= create_jobs(self._connect(), jobs, {})

@@ -3,6 +3,8 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from contextvars import copy_context
+from functools import partial
 from typing import Any
 
 import pytest
@@ -145,7 +147,9 @@ def work(queue: Queue, kind: str, settings: dict[str, Any], *options: str, proje
     environment = {"SETTINGS": json.dumps(settings)}
     result = Cli(queue).process("work", "tests.app.tenants", "--burst", *options, env=environment, cwd=ROOT)
     assert client.job(job_id).status == "completed", result.err
-    return {json.loads(claim.payload)["name"]: claim.meta.project for claim in client.claim_many(100, kind="child")}
+    children = {json.loads(claim.payload)["name"]: claim.meta.project for claim in client.claim_many(100, kind="child")}
+    assert result.err.count("an enqueue was refused") == list(children.values()).count("refused")
+    return children
 
 
 def test_thread_without_its_jobs_context_must_name_a_project(queue: Queue) -> None:
@@ -177,9 +181,52 @@ def test_thread_of_an_app_with_one_project_for_new_jobs_is_not_refused(queue: Qu
     assert set(work(queue, "threads", settings, project="default").values()) == {"default"}
 
 
-def test_thread_beside_a_worker_in_another_program_is_not_refused(queue: Queue) -> None:
-    queue.principal("c", "default", "acme", conductor=True).enqueue(kind="split", project="acme")
-    with connect(queue, projects=["*"]) as app, ThreadPoolExecutor(1) as requests:
-        app.worker.handles("split")(lambda _job: requests.submit(app.client.enqueue, kind="child").result().job_id)
+@pytest.mark.parametrize(
+    ("settings", "projects", "warnings"), [({"projects": ["*"]}, None, 1), ({}, ["default", "acme"], 1), ({}, None, 0)]
+)
+def test_thread_beside_a_worker_in_another_program_is_only_warned_once(
+    queue: Queue, caplog: pytest.LogCaptureFixture, settings: dict[str, Any], projects: list[str] | None, warnings: int
+) -> None:
+    client = queue.principal("c", "default", "acme", conductor=True)
+    client.create_many([{"kind": "split", "project": "default"}] * 2)
+    with connect(queue, **settings) as app, ThreadPoolExecutor(1) as requests:
+        enqueue = partial(app.client.enqueue, kind="child")
+        app.worker.handles("split")(lambda _job: requests.submit(enqueue).result().job_id)
+        app.run(burst=True, projects=projects)
+    assert list_children(queue) == ["default"] * 2
+    assert [each.levelname for each in caplog.records if "copy_context" in each.message] == ["WARNING"] * warnings
+
+
+def test_hooks_and_later_calls_beside_such_a_worker_are_not_warned(
+    queue: Queue, caplog: pytest.LogCaptureFixture
+) -> None:
+    queue.principal("c", "default", conductor=True).enqueue(kind="split", project="default")
+    with connect(queue, projects=["*"]) as app:
+        app.worker.handles("split")(lambda _job: None)
+        app.worker.on_startup(lambda: app.client.enqueue(kind="child"))
+        app.worker.on_done(lambda _job, _result: app.client.enqueue(kind="child"))
         app.run(burst=True)
-    assert list_children(queue) == ["default"]
+        app.client.enqueue(kind="child")
+    assert len(list_children(queue)) == 3 and "copy_context" not in caplog.text
+
+
+@pytest.mark.parametrize(("projects", "refusals"), [(["*"], 2), (None, 0)])
+def test_test_refuses_only_the_threads_that_its_job_has_started(
+    caplog: pytest.LogCaptureFixture, projects: list[str] | None, refusals: int
+) -> None:
+    app = App(projects=projects)
+
+    @app.job
+    def mail(user: str) -> None: ...
+
+    @app.job
+    def newsletter() -> None:
+        requests.submit(mail.enqueue, "beside the job").result()
+        with ThreadPoolExecutor(2) as pool:
+            pool.map(mail.enqueue, ["a", "b"])
+            pool.submit(copy_context().run, mail.enqueue, "with the context").result()
+
+    with app.testing() as worker, ThreadPoolExecutor(1) as requests:
+        requests.submit(newsletter.enqueue).result()
+        assert [job.status for job in worker.drain()] == ["completed"] * (5 - refusals)
+    assert [each.levelname for each in caplog.records if "copy_context" in each.message] == ["ERROR"] * refusals

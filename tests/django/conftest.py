@@ -5,9 +5,11 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from functools import cache
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from django.test import override_settings
 
 from shampoo_queue.django import backend
 from tests.django.helpers import ALIASES, Site, configure_django, describe_database, use_databases
@@ -69,3 +71,10 @@ def databases(site: Site, database_settings: dict[str, Any], monkeypatch: pytest
     with use_databases(database_settings):
         yield
         site.stop_sweeping()
+
+
+@pytest.fixture
+def replica(databases: None) -> Iterator[None]:
+    """Make the database ``other`` a known replica."""
+    with override_settings(DATABASE_ROUTERS=[SimpleNamespace(db_for_read=lambda *_, **__: "other")]):
+        yield

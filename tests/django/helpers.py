@@ -11,7 +11,7 @@ import django
 from django.conf import settings
 from django.core.management import call_command
 from django.db import connections, transaction
-from django.test import override_settings
+from django.test import TestCase, override_settings
 from django.utils.functional import empty
 
 from shampoo_queue import Client
@@ -80,6 +80,21 @@ def use_databases(databases: dict[str, Any]) -> Iterator[None]:
                     model.objects.using(alias).all().delete()
             connections[alias].close()
             connections[alias] = original
+
+
+@contextmanager
+def inside_test_case() -> Iterator[None]:
+    """Open the transactions that a `TestCase` opens around a test, on all databases."""
+
+    class Case(TestCase):
+        databases = "__all__"
+
+    Case.setUpClass()
+    try:
+        yield
+    finally:
+        Case.tearDownClass()
+        Case.doClassCleanups()
 
 
 def _fail() -> None:

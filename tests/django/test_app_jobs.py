@@ -5,8 +5,9 @@ import subprocess
 import sys
 import unittest
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -14,14 +15,14 @@ import pytest
 from asgiref.sync import async_to_sync
 from django import test
 from django.db import connections, transaction
-from django.test import override_settings
+from django.test import modify_settings, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
 from scripts.generate import ROOT
 from shampoo_queue import App
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound
 from shampoo_queue.django.databases import _schemas, get_model
-from tests.django.helpers import Site, commit_without_sending
+from tests.django.helpers import Site, commit_without_sending, inside_test_case
 
 pytestmark = pytest.mark.usefixtures("databases")
 
@@ -112,11 +113,60 @@ def test_transaction_without_our_app_takes_no_job(site: Site, app: App, ship: An
     assert list_job_ids(site) == {at_once.job_id}
 
 
-def test_test_needs_no_outbox(app: App, ship: Any) -> None:
-    with override_settings(INSTALLED_APPS=[]), app.testing():
-        with transaction.atomic():
-            handle = ship.enqueue(1)
-        assert handle.result() == 1
+@pytest.mark.parametrize("savepoint", [True, False])
+@pytest.mark.parametrize("is_test_case", [False, True])
+def test_test_is_refused_without_our_app(app: App, ship: Any, is_test_case: bool, savepoint: bool) -> None:
+    with inside_test_case() if is_test_case else nullcontext(), app.testing():
+        with override_settings(INSTALLED_APPS=[]):
+            assert ship.enqueue(1).result() == 1
+            with transaction.atomic(savepoint=savepoint), pytest.raises(ConfigurationError, match="INSTALLED_APPS"):
+                ship.enqueue(2)
+        with transaction.atomic(savepoint=savepoint):
+            handle = ship.enqueue(3)
+        assert handle.result() == 3
+
+
+@pytest.mark.parametrize("is_test", [False, True])
+def test_database_without_an_outbox_is_named_with_its_cure(
+    site: Site, ship: Any, is_test: bool, request: pytest.FixtureRequest
+) -> None:
+    if is_test:
+        request.getfixturevalue("_under_test")
+    router = SimpleNamespace(allow_migrate=lambda alias, *_, **__: alias == "default")
+    handles = []
+    with inside_test_case() if is_test else nullcontext(), override_settings(DATABASE_ROUTERS=[router]):
+        for enqueue in (ship.enqueue, site.tasks.echo.enqueue):
+            enqueue(1)
+            with transaction.atomic(), transaction.atomic("other"):
+                enqueue(2)
+            cure = r"database other: .*on_commit\(\.\.\., using='other'\)"
+            with transaction.atomic("other"), pytest.raises(ConfigurationError, match=cure):
+                enqueue(3)
+        with transaction.atomic("other"):
+            transaction.on_commit(lambda: handles.append(ship.enqueue(4)), using="other")
+    assert is_test or handles[0].info().status == "queued"
+
+
+@pytest.mark.usefixtures("replica")
+@pytest.mark.parametrize("is_installed", [True, False])
+def test_job_in_a_replicas_transaction_is_sent_at_its_commit(
+    site: Site, app: App, ship: Any, is_installed: bool
+) -> None:
+    with (
+        nullcontext()
+        if is_installed
+        else modify_settings(INSTALLED_APPS={"remove": "shampoo_queue.django", "append": "django.contrib.contenttypes"})
+    ):
+        with transaction.atomic("other"):
+            with app.batch("b") as batch:
+                handle = ship.options(batch=batch).enqueue(1)
+            task = site.tasks.echo.enqueue()
+            assert list_job_ids(site) == set()
+        with transaction.atomic("other"):
+            ship.enqueue(2)
+            transaction.set_rollback(True, "other")
+    assert list_job_ids(site) == {handle.job_id, task.id}
+    assert (handle.info().status, batch.info().status) == ("queued", "running")
 
 
 def test_request_that_has_the_pools_only_connection_closes_its_batch(app: App, ship: Any) -> None:

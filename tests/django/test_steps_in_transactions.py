@@ -1,18 +1,16 @@
-"""A rollback would not undo a step, a value or a message, so each is refused in a transaction."""
+"""A rollback would not undo a step or a value, so each is refused in a transaction."""
 
-import unittest
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any
 
 import pytest
 from asgiref.sync import async_to_sync
-from django import test
-from django.db import transaction
+from django.db import connections, transaction
 
 from shampoo_queue import App, Job, current_job
 from shampoo_queue.contract import JobInfo
-from shampoo_queue.contract.errors import InvalidArgument
+from tests.django.helpers import inside_test_case
 
 pytestmark = pytest.mark.usefixtures("databases")
 
@@ -58,36 +56,56 @@ def test_step_that_leaves_its_transaction_open_is_not_stored() -> None:
 
 
 def test_transaction_inside_a_step_and_that_of_a_test_case_are_allowed() -> None:
-    class Test(test.TestCase):
-        def runTest(self) -> None:
-            assert run(lambda: current_job().step("book", transaction.atomic(lambda: 7))).result == "7"
-
-    result = unittest.TestResult()
-    unittest.TestSuite([Test()]).run(result)
-    assert (result.testsRun, result.errors, result.failures) == (1, [], [])
+    with inside_test_case():
+        assert run(lambda: current_job().step("book", transaction.atomic(lambda: 7))).result == "7"
 
 
-def test_message_is_refused_inside_atomic_unless_it_may_outlast_a_rollback() -> None:
+@pytest.mark.usefixtures("replica")
+def test_transaction_on_a_replica_allows_steps_unless_another_is_open() -> None:
+    def report() -> str:
+        with transaction.atomic(using="other"):
+            current_job().save("cursor", 1)
+            return current_job().step("count", str, 7)
+
+    assert run(report).result == '"7"'
+    assert "open transaction" in str(run(lambda: transaction.atomic(report)()).reason)
+
+
+@pytest.mark.second_run
+@pytest.mark.usefixtures("replica")
+@pytest.mark.parametrize("way", ["step", "cursor", "batch"])
+def test_interruption_in_a_replicas_transaction_loses_no_job(way: str) -> None:
     app = App()
+    sent: list[int] = []
 
     @app.job
-    def refund() -> list[Any]:
-        return [current_job().receive(name) for name in ("at once", "after the commit")]
+    def mail(user: int) -> None:
+        sent.append(user)
 
-    with app.testing():
-        handle = refund.enqueue()
-        with transaction.atomic():
-            for send in (handle.send, async_to_sync(handle.asend), lambda *args: app.client.send(handle.job_id, *args)):
-                with pytest.raises(InvalidArgument, match="send it after the commit"):
-                    send("at once", "refused")
-            handle.send("at once", 1, on_commit=False)
-            transaction.on_commit(lambda: handle.send("after the commit", 2))
-        assert handle.result() == [1, 2]
+    @app.job(max_attempts=1)
+    def report() -> None:
+        job = current_job()
+        with transaction.atomic(using="other"):
+            if way == "step":
+                job.step("mail", mail.enqueue, 7)
+            elif way == "batch":
+                with app.batch("mails") as batch:
+                    mail.options(batch=batch).enqueue(7)
+                job.wait(batch)
+            elif not job.load("cursor"):
+                mail.enqueue(7)
+                job.save("cursor", 1)
+
+    with app.testing(interrupt=True) as worker:
+        report.enqueue()
+        assert [job.status for job in worker.drain()] == ["completed"] * 2
+    assert sent == [7]
 
 
-def test_job_that_sends_inside_atomic_is_not_retried() -> None:
+def test_job_that_sends_with_autocommit_off_is_not_retried() -> None:
     def work() -> None:
-        with transaction.atomic():
+        transaction.set_autocommit(False)
+        with closing(connections["default"]):
             current_job().client.send(current_job().job_id, "approval", True)
 
     job = run(work)
