@@ -16,6 +16,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from scripts.generate import ROOT
 from shampoo_queue import App, current_job
+from tests.project.docs.pages import find_block
 
 pytestmark = pytest.mark.second_run
 
@@ -194,6 +195,19 @@ def test_transaction_that_a_test_has_begun_does_not_count(engine: sa.Engine) -> 
         write(session)
         assert run(work) == run(awork) == ALLOWED
         App().job(work)()
+
+
+@pytest.mark.parametrize(("commit", "status", "rows"), [("commit", "completed", 4), ("flush", "failed", 1)])
+def test_guides_example_needs_its_commit(engine: sa.Engine, commit: str, status: str, rows: int) -> None:
+    source = find_block("docs/how-to/transactions.md", "python", heading="Commit before a step")
+    app = App()
+    names: dict[str, Any] = {**globals(), "app": app, "engine": engine, "Product": Item}
+    exec(source.replace("commit", commit), names)
+    with app.testing(interrupt=True) as worker:
+        names["import_rows"].enqueue(["a", "b", "c"])
+        assert [job.status for job in worker.drain()] == [status]
+    with Session(engine) as session:
+        assert session.query(Item).count() == rows
 
 
 @pytest.mark.integration

@@ -1,8 +1,10 @@
 """In a transaction, a message waits for the last commit."""
 
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, nullcontext
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,6 +14,7 @@ from django.db import transaction
 from shampoo_queue import App, JobHandle
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, Unavailable
 from tests.django.helpers import Site, inside_test_case
+from tests.project.docs.pages import find_block
 from tests.support.servers import HOST, free_port
 
 
@@ -132,3 +135,13 @@ def test_message_is_refused_with_autocommit_off(site: Site, handle: JobHandle[An
         transaction.rollback()
         transaction.set_autocommit(True)
     assert read_messages(site, handle) == {"at once": 1}
+
+
+def test_guides_example_approves_its_job(
+    site: Site, app: App, handle: JobHandle[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "jobs", SimpleNamespace(refund=app.job(kind="refund")(lambda: None)))
+    names: dict[str, Any] = {}
+    exec(find_block("docs/how-to/transactions.md", "python", heading="Send a message"), names)
+    names["approve"](SimpleNamespace(job_id=handle.job_id, save=lambda: None))
+    assert read_messages(site, handle) == {"approval": True}

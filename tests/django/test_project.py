@@ -24,6 +24,7 @@ pytestmark = pytest.mark.integration
 PAGE = "docs/how-to/django.md"
 CELERY_PAGE = "docs/how-to/celery-and-rq.md"
 SAFE_JOBS_PAGE = "docs/how-to/safe-jobs.md"
+TRANSACTIONS_PAGE = "docs/how-to/transactions.md"
 TESTING_PAGE = "docs/how-to/testing.md"
 
 
@@ -35,13 +36,13 @@ def find_examples(page: str, heading: str) -> list[str]:
 (SETTINGS,) = find_examples(PAGE, "Set up the project")
 (TASKS,) = find_examples(PAGE, "Declare a task")
 (ENQUEUE,) = find_examples(PAGE, "Enqueue a task")
-(ON_COMMIT,) = find_examples(PAGE, "Enqueue inside a transaction")
+ON_COMMIT = "\nfrom django.db import transaction\nwith transaction.atomic(): add.enqueue(4, 5)"
 (SQLITE,) = find_examples(PAGE, "Use SQLite")
 (TASK_OPTIONS,) = find_examples(PAGE, "Retries, limits and schedules")
 (OPTIONS,) = find_examples(PAGE, "Configure the backend")
 EAGER_BACKEND, TESTING = find_examples(TESTING_PAGE, "Run Django tasks eagerly")
 PROGRESS_TASK, PROGRESS_VIEW = find_examples(CELERY_PAGE, "Show progress in a view")
-_, SET_PRICE = find_examples(SAFE_JOBS_PAGE, "Enqueue in the transaction")
+SET_PRICE, *_ = find_examples(TRANSACTIONS_PAGE, "Enqueue with Django")
 (LOCKED_TASK,) = find_examples(SAFE_JOBS_PAGE, "Give locks a timeout")
 (ALIAS,) = find_examples(SAFE_JOBS_PAGE, "Rename or move a Django task")
 (RENAMED_CRON_TASK,) = find_examples(SAFE_JOBS_PAGE, "Rename a scheduled Django task")
@@ -102,7 +103,7 @@ def test_guide(monkeypatch: pytest.MonkeyPatch) -> None:
     job_id = run("manage.py", "shell", "--command", ENQUEUE + ON_COMMIT).split()[-1]
     (command,) = find_commands(PAGE, "python", heading="Start a worker")
     run(*command, "--burst")
-    (outbox,) = find_commands(PAGE, "python", heading="Prepare for an outage of Redis")
+    (outbox,) = find_commands(TRANSACTIONS_PAGE, "python", heading="When a job stays in the outbox")
     assert run(*outbox) == ""
     (schedule,) = find_commands(PAGE, "shampoo", heading="Manage a queue from the command line")
     with Shampoo.connect() as queue, RunningServer(queue.url) as server:

@@ -549,7 +549,7 @@ def test_guides_example_creates_its_job(shop_engine: sa.Engine, monkeypatch: pyt
 
     Base.metadata.create_all(shop_engine)
     monkeypatch.setenv("SHAMPOO_URL", f"memory://guide-{shop_engine.name}")
-    source, _ = find_blocks("docs/how-to/safe-jobs.md", "python", heading="Enqueue in the transaction")
+    (source,) = find_blocks("docs/how-to/transactions.md", "python", heading="Enqueue with SQLAlchemy")
     names: dict[str, Any] = {"__name__": __name__, "engine": shop_engine, "Session": Session, "order": Order()}
     exec(source, names)
     with closing(names["app"]):
