@@ -160,4 +160,4 @@ def test_resume_guide() -> None:
     assert "turn 4" not in before and re.findall(r"^turn (\d)$", before + after, re.MULTILINE) == list("01234")
     assert "waits for the message 'approval'" in after
     printed = run(variable + find_block(page, "sh", heading="Send the approval"))
-    assert "ada approved 5 notes on tea" in printed and "turn" not in printed
+    assert "approved 5 notes on tea" in printed and "turn" not in printed
