@@ -93,12 +93,13 @@ def test_tutorial_calls_all_nine_tools(language: str, call: str) -> None:
     assert [tool.name for tool in TOOLS if call.format(tool.name) not in examples] == []
 
 
-@pytest.mark.parametrize(
-    "guide", ["archive", "monitoring", "on-call", "pause-and-drain", "repair", "retention-and-quotas", "schedules"]
-)
-def test_operator_guide(guide: str, queue: Queue, conductor: Client) -> None:
+OPERATOR_GUIDES = ["archive", "monitoring", "on-call", "pause-and-drain", "repair", "retention-and-quotas", "schedules"]
+
+
+@pytest.mark.parametrize("page", [*(f"docs/how-to/{guide}.md" for guide in OPERATOR_GUIDES), "lua/KEYS.md"])
+def test_operator_guide(page: str, queue: Queue, conductor: Client) -> None:
     job_id = conductor.job_create(kind="render", project="shop").job_id
-    commands = find_commands(f"docs/how-to/{guide}.md", "shampoo")
+    commands = find_commands(page, "shampoo")
     assert commands
     for command in commands:
         arguments = command[: command.index(">")] if ">" in command else command
