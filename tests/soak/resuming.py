@@ -22,7 +22,8 @@ from tests.soak.workload import LEASE_SECONDS, Session
 KIND = "resuming"
 MESSAGE = "approval"
 STEPS = 4
-LOG_NAME = "steps.log"  # its lines are `<ran or got> <job ID> <step> <fence> <the fence that the step returned>`
+ERROR_SHARE = 0.1  # of the calls of a step
+LOG_NAME = "steps.log"  # `<ran or got> <job ID> <step> <fence> <the fence that the step returned> <attempt>`
 
 
 def run_resuming_worker(session: Session) -> None:
@@ -37,12 +38,14 @@ def run_resuming_worker(session: Session) -> None:
     @worker.handles(KIND, concurrency=4, lease_seconds=LEASE_SECONDS, backoff=(0.1,))
     def handle(job: Job) -> None:
         def work(step: int) -> int | None:
-            note("ran", job.job_id, step, job.fence, job.fence)
+            note("ran", job.job_id, step, job.fence, job.fence, job.attempts)
             sleep(session.rng.uniform(0, 0.04))
+            if session.rng.random() < ERROR_SHARE:
+                raise ConnectionError("planned")
             return job.fence
 
         for step in range(STEPS):
-            note("got", job.job_id, step, job.fence, job.step(str(step), work, step))
+            note("got", job.job_id, step, job.fence, job.step(str(step), work, step), job.attempts)
         job.receive(MESSAGE)  # it has no timeout, so a job that misses its message waits until the round ends
 
     assert isinstance(session.queue, RecordingQueue)
@@ -81,15 +84,18 @@ def check_steps(lines: list[str], counts: Counter[str]) -> Iterator[str]:
     """Yield a message for each step that a claim ran, or got another result of, after it was stored.
 
     A step returns the fence of the claim that ran it. A claim with a lower fence may still run it, but is late.
+    A claim that stores a step has got further than all before it, so it must then be the first attempt.
     """
     ran = set()
     stored_by: dict[tuple[str, str], int] = {}
     for line in lines:
-        action, job_id, step, fence, result = line.split()
+        action, job_id, step, fence, result, attempt = line.split()
         if action == "ran":
             ran.add((job_id, step, int(fence)))
             continue
         counts["stored_steps" if fence == result else "skipped_steps"] += 1
+        if fence == result and attempt != "1":
+            yield f"job {job_id} is on attempt {attempt} after storing step {step}"
         if stored_by.setdefault((job_id, step), int(result)) != int(result):
             yield f"step {step} of job {job_id} has two results"
     for job_id, step, later_fence in sorted(ran):

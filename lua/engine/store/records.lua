@@ -49,6 +49,7 @@
 --   lease_until           the time at which the lease ends; a renewal moves it. Absent whenever `owner` is, and once
 --                         timers.lua has handled the lease's expiry
 --   attempts              the number of runs. A claim adds 1, a deferral subtracts 1, and a requeue resets it to 0.
+--                         A step with which a retry gets further sets it to 1, and deletes `refunded`.
 --                         Before the first claim it is absent or 0; see the shortcuts below
 --   expiries              how many expired leases a claim has taken over. Absent means 0; a requeue deletes it
 -- Written during or after a run

@@ -30,6 +30,11 @@ ENDED_EARLY = (
 )
 
 
+def as_first_attempt(claim: JobClaimResult) -> JobClaimResult:
+    """Return a claim as it stands once its run has got further than the earlier ones."""
+    return claim.model_copy(update={"attempts": 1, "meta": claim.meta._replace(refunded=0)})
+
+
 class Lease:
     """The worker's state for one claim. The handler's thread calls `begin`, and sets ``progress`` and ``log``.
 
@@ -104,6 +109,12 @@ class Lease:
             raise Lost(self.stop_reason)
         if self.policy.time_limit is not None:
             self.timeout_at = now + self.policy.time_limit
+
+    def restart_attempts(self) -> None:
+        """Count this run as the job's first attempt. A suspect stays one."""
+        self.claim = as_first_attempt(self.claim)
+        if job := self.job:  # the hooks get this one, whereas a handler process has a copy
+            job.attempts = 1
 
     def note_cut_short(self) -> None:
         """Record that an exception has told the handler to stop."""

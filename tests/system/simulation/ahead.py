@@ -88,7 +88,7 @@ def check_returned(jobs: Iterable[Job], faulty_until: int, now: int) -> None:
 
 
 def check_place(claimed: Job, returned: Iterable[Job], now: int) -> None:
-    """Check that a job which came back unstarted goes before the younger jobs of its queue and priority."""
+    """Check that a woken job, or one that came back unstarted, goes before younger ones of its queue and priority."""
     for job in returned:
         is_rival = (job.plan.project, job.plan.kind) == (claimed.plan.project, claimed.plan.kind)
         is_before = job.number < claimed.number and job.plan.priority >= claimed.plan.priority

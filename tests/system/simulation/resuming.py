@@ -4,11 +4,11 @@ A message makes its job due in the ledger, so `progress.py` catches a job that h
 """
 
 from shampoo_queue import AttemptError
-from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.values import load_texts, receive_text, save_text
 from shampoo_queue.worker.handler_results import HandlerResult
+from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.shutdown import Shutdown
 from tests.system.simulation.loop import Process, Wait
 from tests.system.simulation.network import Link
@@ -20,8 +20,9 @@ STEP_MS = 150
 UNWIND_MS = 400  # from a wait's start until the handler has been left, so that messages also arrive in between
 
 
-def run_handler(job: Job, claim: JobClaimResult, link: Link, caller: Caller, stop: Shutdown) -> Process[HandlerResult]:
-    """Return how the run ends."""
+def run_handler(job: Job, lease: Lease, link: Link, caller: Caller, stop: Shutdown) -> Process[HandlerResult]:
+    """Return how the run ends. Each step of every third job raises once, which only new attempts can outlast."""
+    claim = lease.claim
     try:
         known = set(job.stored_steps)
         stored = yield from link.execute(load_texts(caller, claim))
@@ -31,7 +32,13 @@ def run_handler(job: Job, claim: JobClaimResult, link: Link, caller: Caller, sto
             if name in known:
                 raise Violation(f"{job} runs step {name} again, although it is stored")
             yield Wait(STEP_MS)
-            yield from link.execute(save_text(caller, claim, name, "1", step=True))
+            if job.number % 3 == 0 and name not in job.raised_steps:
+                job.raised_steps.add(name)
+                return HandlerResult("retry", cause=AttemptError("RuntimeError", "planned"))
+            is_retry = lease.claim.total_attempts > 1
+            yield from link.execute(save_text(caller, claim, name, "1", step=True, restarts_attempts=is_retry))
+            if is_retry:
+                lease.restart_attempts()
             if stop.has_begun:
                 return suspend(0.0)
         had_message = job.has_message

@@ -102,7 +102,9 @@ FAULTS = {
     "claims for a blocked loop": Fault(
         "loop is blocked", 14, f"{STATE}.slots.Slots.set_loop_blocked", "", lambda *_: None
     ),
-    "back of the queue": Fault("lost its place", 28, "engine/lifecycle/transitions.lua", "options.keep_place", "false"),
+    "back of the queue": Fault(
+        "lost its place", 28, "engine/lifecycle/transitions.lua", "elseif options.keep_place", "elseif false"
+    ),
     "search of each project": Fault(
         "have taken", 31, "engine/scheduling/idle_workers.lua", "local last = #projects", TRY_EACH_PROJECT
     ),
@@ -146,8 +148,10 @@ FAULTS = {
         "created twice", 2, "engine/creation/filling.lua", "call('HGET', Batches.fill_key(ctx, batch), key)", "false"
     ),
     "lost step": Fault(
-        "runs step", 26, "engine/store/values.lua", "'HSET', key, field, entry", "'HSET', key, 'x', entry"
+        "runs step", 26, "engine/store/values.lua", "'HSET', key, unpack(entries)", "'HSET', key, 'x', '1 1'"
     ),
+    "no new attempts": Fault("is on attempt", 26, "jobs/job_save.lua", "Transitions.restart_attempts(ctx, job)", ""),
+    "woken job at the back": Fault("lost its place", 26, WAITS, "Transitions.wake(", "Transitions.expedite("),
     "message wakes nobody": Fault("claimable for", 26, "manage/job_send.lua", "Waits.wake(ctx, job)", ""),
     "message during the run": Fault(
         "claimable for", 26, "engine/lifecycle/transitions.lua", "job.messaged == job.fence", "false"
