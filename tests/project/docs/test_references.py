@@ -38,7 +38,7 @@ def test_syntax_check_rejects_mistakes(line: str) -> None:
 def test_commands_exist(page: str) -> None:
     inline = map(shlex.split, re.findall(r"`shampoo ([^`]+)`", PAGES[page]))
     for arguments in [*inline, *find_commands(page, "shampoo")]:
-        check_syntax(list(takewhile(lambda word: word not in ("|", ">"), arguments)))
+        check_syntax(list(takewhile(lambda word: word not in ("|", ">", "&"), arguments)))
     targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE)
     assert set(re.findall(r"(?:`|^)make ([a-z-]+)", PAGES[page], re.MULTILINE)) <= set(targets)
 

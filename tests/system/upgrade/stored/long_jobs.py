@@ -3,6 +3,7 @@
 A release runs the functions that begin with ``write``, and the working tree runs those that begin with ``check``.
 """
 
+import asyncio
 import json
 import os
 from datetime import datetime
@@ -83,6 +84,23 @@ def agent() -> list[Any]:
     return [failure.value.message, handle.result(timeout=0), *batch.results()]
 
 
+def read_page(number: int) -> int:
+    calls.append(f"page {number}")
+    return number
+
+
+@app.job(kind="contract", max_attempts=1)
+async def contract() -> list[Any]:
+    job = current_job()
+    for number in range(await job.aload("page", 0), 2):
+        await job.astep(f"page {number}", read_page, number)
+        await job.asave("page", number + 1)
+    signatures = await asyncio.gather(job.areceive("legal"), job.areceive("finance"))
+    if signatures == [True, False]:
+        await job.astep("page 0", read_page, 0)
+    return signatures
+
+
 @app.job(kind="report")
 def report() -> datetime | None:
     return current_job().tick
@@ -116,6 +134,12 @@ def write_jobs() -> None:
 def write_agent() -> None:
     """Leave a job waiting for its batch, with a stored error, handle and batch."""
     save(agent=agent.enqueue().job_id)
+    app.run(burst=True)
+
+
+def write_contracts() -> None:
+    """Leave two jobs with a cursor that has retired steps. Each waits for two messages at once."""
+    save(contracts=[contract.enqueue().job_id for _ in range(2)])
     app.run(burst=True)
 
 
@@ -171,6 +195,20 @@ def check_agent() -> None:
     app.run(burst=True)
     assert handle.result(timeout=0) == ["overloaded", "FROM A STEP", 7]
     assert not {"refuse", "from a step"} & set(calls)
+
+
+def check_contracts() -> None:
+    signed, disputed = map(contract.handle, load()["contracts"])
+    delayed = {each.job_id for each in (signed, disputed) if each.info().status == "delayed"}  # for a year
+    for name in ("legal", "finance"):
+        assert {job.job_id for job in app.queue.ops.jobs(waiting_for=name).entries} == delayed
+    for name in ("legal", "finance"):
+        signed.send(name, True)
+        disputed.send(name, name == "legal")
+    app.run(burst=True)
+    assert signed.result(timeout=0) == [True, True]
+    assert "has moved past the step 'page 0'" in str(disputed.info().reason)
+    assert not {"page 0", "page 1"} & set(calls)
 
 
 def check_cancellation() -> None:

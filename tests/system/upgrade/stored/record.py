@@ -45,7 +45,9 @@ def write_pipelines(folder: Folder) -> None:
 
 
 def write_long_jobs(folder: Folder) -> None:
-    """Fill the profile of `long_jobs`, whose records came with schemas 10 and 11."""
+    """Fill the profile of `long_jobs`, whose records came with schemas 10 to 12."""
+    if read_schema(folder.tree) >= 12:
+        folder.call("long_jobs", "write_contracts")
     if read_schema(folder.tree) >= 11:
         folder.call("long_jobs", "write_agent")
     if read_schema(folder.tree) >= 10:
