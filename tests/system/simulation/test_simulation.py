@@ -151,7 +151,7 @@ FAULTS = {
         "runs step", 26, "engine/store/values.lua", "'HSET', key, unpack(entries)", "'HSET', key, 'x', '1 1'"
     ),
     "no new attempts": Fault("is on attempt", 26, "jobs/job_save.lua", "Transitions.restart_attempts(ctx, job)", ""),
-    "woken job at the back": Fault("lost its place", 26, WAITS, "Transitions.wake(", "Transitions.expedite("),
+    "woken job at the back": Fault("lost its place", 69, WAITS, "Transitions.wake(", "Transitions.expedite("),
     "message wakes nobody": Fault("claimable for", 26, "manage/job_send.lua", "Waits.wake(ctx, job)", ""),
     "message during the run": Fault(
         "claimable for", 26, "engine/lifecycle/transitions.lua", "job.messaged == job.fence", "false"
