@@ -514,12 +514,36 @@ const commands = {
       const { violations } = await new AxeBuilder({ page }).setLegacyMode(true).analyze();
       problems.push(...(await page.evaluate(findLayoutProblems)), ...violations.map(({ id }) => `${name}: axe ${id}`));
       report.text = await page.innerText("main");
-      report.isButtonInView = await page.locator(target).evaluate((button) => button.getBoundingClientRect().bottom < innerHeight);
       await Promise.all([page.waitForEvent("load"), page.click(target)]);
     }
     report.flash = await page.textContent(".flash");
     await context.close();
     return report;
+  },
+
+  /** Click links, buttons and summaries by their whole text. Audit each page, and return its text. */
+  async tour(browser, options) {
+    const { context, page } = await open(browser, options, { viewport: options.viewport, reducedMotion: "reduce" });
+    await signIn(page, options.token);
+    await page.goto(options.path);
+    const pages = [];
+    for (const text of [...options.clicks, null]) {
+      await page.screenshot({ path: `${options.pictures}-${pages.length}.png`, fullPage: true });
+      const { violations } = await new AxeBuilder({ page }).setLegacyMode(true).analyze();
+      const problems = [...(await page.evaluate(findLayoutProblems)), ...violations.map(({ id }) => `axe ${id}`)];
+      for (const problem of problems) options.reportError(`${page.url()}: ${problem}`);
+      const pixelsToAnswer = await page.evaluate(() => {
+        const [entry, button] = ["#latest", ".answer button"].map((each) => document.querySelector(each)?.getBoundingClientRect());
+        return button?.top - entry?.bottom;
+      });
+      pages.push({ text: await page.innerText("main"), pixelsToAnswer });
+      if (text === null) break;
+      const target = page.locator("main :is(a, button, summary)").filter({ has: page.getByText(text, { exact: true }) }).or(page.locator(`main :is(a, button, summary):text-is("${text}")`)).first();
+      const isSummary = await target.evaluate((element) => element.tagName === "SUMMARY");
+      await Promise.all([isSummary || page.waitForEvent("load"), target.click()]);
+    }
+    await context.close();
+    return pages;
   },
 
   /** Keep a waiting job's page open while the job comes to ask something else, and then answer. */

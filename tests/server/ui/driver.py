@@ -13,6 +13,12 @@ from tests.system.interop import clients
 
 DRIVER = Path(__file__).with_name("browser.cjs")
 TIMEOUT_SECONDS = 240
+VIEWPORTS = {"desktop": {"width": 1280, "height": 800}, "phone": {"width": 390, "height": 844}}
+
+
+def name_pictures(folder: Path, name: str) -> str:
+    """Return the start of the paths of a test's screenshots, which ``SHAMPOO_SCREENSHOTS`` can move to its folder."""
+    return str(Path(os.environ.get("SHAMPOO_SCREENSHOTS") or folder).resolve() / name)
 
 
 @contextmanager

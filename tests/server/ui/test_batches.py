@@ -11,6 +11,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract.errors import JobAlreadyTerminal
 from shampoo_queue.contract.states import CompletionOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.server.ui.pages import batches
 from tests.engine.batches.helpers import counts, fill, finish, follow, leave_out_a_job, statuses
 from tests.server.ui.helpers import MARKUP, Browser, SignIn, check_page, find_link, list_job_ids, read_flash
@@ -308,3 +309,25 @@ def test_batch_says_why_it_has_failed_although_its_jobs_completed(queue: Queue, 
     assert "cancelled while open" in check_page(ada.get("/ui/batches")).text
     for text in (check_page(ada.get(path)).text, on_terminal(Cli(queue), "batch", "show", batch_id)):
         assert "cancelled while open" in text and "may lack jobs" in text
+
+
+@pytest.mark.parametrize("ending", ["report", "late report", "retry"])
+def test_page_says_that_no_stop_was_reported_until_one_is(
+    clock: Clock, ada: Browser, client: Client, ending: str
+) -> None:
+    job_id = client.enqueue(kind="k", project="p").job_id
+    claim = client.job_claim(lease_seconds=30)
+    client.cancel(job_id)
+    path = f"/ui/jobs/{job_id}"
+    if ending != "report":
+        clock.advance(31)
+        assert "no stop was reported" in ada.get(path).text
+        assert not client.job_claim()
+        assert "no stop was reported" in ada.get(path).text
+    if ending == "retry":
+        client.retry(job_id)
+        client.cancel(job_id)
+    else:
+        client.finish_many([JobOutcome(claim, "stopped")])
+        clock.advance(31)
+    assert "no stop was reported" not in ada.get(path).text

@@ -23,6 +23,7 @@ from tests.server.ui.sample_data import SampleData, add_batches, build_error
 from tests.support.http_server import RunningServer
 from tests.support.nginx import reverse_proxy
 from tests.support.queue import Engine, Queue
+from tests.support.waiting import ask
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -367,6 +368,11 @@ def test_take_documentation_screenshots(queue: Queue, drive: Drive, tmp_path: Pa
     drive(
         "shots", token=token, colorScheme="light", viewport=PHONE, pictures={str(folder / "overview-small.png"): "/ui"}
     )
+    letter = "Dear Ada,\n\nWe are sorry that two of your three mugs arrived broken.\n\nWe will refund 18 EUR today."
+    steps = {"draft": {"letter": letter, "amount": 18}}
+    waiting = ask(queue.principal("support", "shop", conductor=True), kind="refund", project="shop", steps=steps)
+    pictures = {str(folder / "approval.png"): f"/ui/jobs/{waiting}"}
+    drive("shots", token=token, colorScheme="light", viewport=VIEWPORT | {"height": 850}, pictures=pictures)
     files = sorted(folder.glob("*.png"))
     assert len(files) >= len(pages) + 2
     for picture in files:

@@ -72,12 +72,41 @@ def test_errors_that_differ_only_in_numbers_are_one_message(queue: Queue, ada: B
         ("no order 'ORD-1' at 12:01", "no order 'ORD-22' at 13:02", 1),
         ("cannot mail 'ann@a.example'", "cannot mail 'bob@a.example'", 1),
         ("no key 'deadbeef'", "no key '3f2a9c01'", 1),
+        ("gateway 'przelewy24' unavailable for order 1", "gateway '2checkout' unavailable for order 2", 2),
+        ("gateway 'przelewy24' unavailable for order 1", "gateway 'przelewy24' unavailable for order 2", 1),
+        ("gateway Przelewy24 is down", "gateway 2Checkout is down", 2),
+        ("no capacity in 'eu-west-1'", "no capacity in 'us-east-1'", 2),
+        ("no user 'user17'", "no user 'user123456'", 1),
+        ("no user 'user_NfAx'", "no user 'user_Nf4x'", 1),
+        ("no key 'abc123'", "no key 'xyz789'", 1),
+        ("no key 'facade12'", "no key 'kqzvtw42'", 1),
+        ("no key 'abcd1234'", "no key 'efgh5678'", 1),
+        ("no booking 'KOLA42'", "no booking '7mike3'", 1),
+        ("no job 'deadbeef-face-4bcd-8def-0123456789ab'", "no job '0b9c6f1e-1234-4bcd-8def-abcdefabcdef'", 1),
+        ("no such user alice-smith", "no such user carol17", 1),
         ("no column 'email' in row 1", "no column 'phone' in row 1", 2),
     ],
 )
 def test_messages_ignore_ids_even_in_quotes(queue: Queue, boss: Client, first: str, second: str, count: int) -> None:
     fail(boss, first, second)
     assert [group.message_count for group in queue.shampoo.ops.failures().groups] == [count]
+
+
+def test_confirmation_and_list_name_a_message_by_its_text(ada: Browser, boss: Client) -> None:
+    fail_gateways(boss)
+    cause = find_link(ada, "/ui/failures", "stripe")
+    confirmation = find_link(ada, cause, "Retry…")
+    for path in (confirmation, confirmation.replace("bulk/retry", "jobs")):
+        text = check_page(ada.get(path)).text
+        assert "message like: gateway 'stripe' unavailable" in text and not re.search("cause: [0-9a-f]{12}", text)
+    assert "cause like: gateway 'stripe'" in check_page(ada.get(find_link(ada, cause, "Retry all…"))).text
+
+
+def test_list_of_a_paused_kind_says_so(queue: Queue, ada: Browser, boss: Client) -> None:
+    boss.create_many([{"kind": kind, "project": "p"} for kind in ("k", "other")])
+    queue.shampoo.ops.pause("kind", "k")
+    assert "The kind k is paused" in check_page(ada.get("/ui/jobs?kind=k&status=queued")).text
+    assert "is paused" not in ada.get("/ui/jobs?kind=other").text
 
 
 def test_message_selects_no_job_of_another_cause(queue: Queue, boss: Client) -> None:

@@ -1,6 +1,5 @@
 """The inbox, and the page of a job that waits for a message."""
 
-import os
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -8,13 +7,12 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import Client
-from tests.server.ui.driver import run_driver
+from tests.server.ui.driver import VIEWPORTS, name_pictures, run_driver
 from tests.server.ui.helpers import MARKUP, SignIn, check_page, find_link, list_job_ids, read_flash
 from tests.support.http_server import RunningServer
 from tests.support.queue import Clock, Queue
 from tests.support.waiting import ask, wait_for
 
-VIEWPORTS = {"desktop": {"width": 1280, "height": 800}, "phone": {"width": 390, "height": 844}}
 OUTDATED = "Nothing was done, because the job has changed"
 
 Change = Callable[[Client, str], None]
@@ -147,12 +145,12 @@ def test_long_step_is_read_and_approved_in_a_browser(
 ) -> None:
     job_id = ask(boss, kind="refund", payload='{"order": 17}', steps={"quote": quote(4711)}, values={"tries": 1})
     ask(boss, "finance", kind="invoice", timeout=7_200)
-    pictures = Path(os.environ.get("SHAMPOO_SCREENSHOTS") or tmp_path).resolve() / f"approval-{device}"
+    pictures = name_pictures(tmp_path, f"approval-{device}")
     token = queue.shampoo.registry.issue_token("boss", scope="ops:write").token
-    options = {"token": token, "viewport": VIEWPORTS[device], "pictures": str(pictures)}
+    options = {"token": token, "viewport": VIEWPORTS[device], "pictures": pictures}
     report = run_driver(server.url, tmp_path, "answerFromInbox", kind="refund", **options)
     assert '"amount": 4711' in report.pop("text")
-    assert report == {"problems": [], "isButtonInView": True, "flash": "Message sent."}
+    assert report == {"problems": [], "flash": "Message sent."}
     assert read_messages(boss, job_id) == {"approval": True}
 
 
