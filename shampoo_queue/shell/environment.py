@@ -10,11 +10,15 @@ from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.worker.job import Job
 
 PRIVATE_PREFIXES = ("SHAMPOO_", "_SHAMPOO_", "REDISCLI_AUTH", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")
+# If bash inherits one of these, it exports its own options in it, and every script that it starts then runs with `-e`.
+SHELL_OPTIONS = ("SHELLOPTS", "BASHOPTS")
 
 
 def read_inherited_variables() -> dict[str, str]:
-    """Return the worker's environment without its settings and credentials."""
+    """Return the worker's environment without its settings, its credentials and the options of its shell."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(PRIVATE_PREFIXES)}
+    for name in SHELL_OPTIONS:
+        environment.pop(name, None)
     for secret in _find_secrets():
         environment = {name: value for name, value in environment.items() if secret not in value}
     return environment

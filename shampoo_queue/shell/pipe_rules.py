@@ -1,6 +1,11 @@
 """Decide what a failed stage means for each pipe of a shell command.
 
 The pipe gets that stage's status. Unless the command tests the pipe, the failure is also reported, and fails the job.
+That holds even if the command goes on and exits with 0, as after `set +e`.
+
+A pipe is tested if it is under `if`, `while`, `until` or `!`, inside `[ ]` or `[[ ]]`, or before `||`, or if the next
+command tests `$?`. Passing the failure on, as `|| exit 1`, `|| false` and `&&` do, is a test only for a pipe that ends
+in `grep -q`. A pipe in the background counts only if the command then runs `wait`, without a `kill` before it.
 """
 
 import re
@@ -10,9 +15,10 @@ from typing import NamedTuple
 from shampoo_queue.shell.step_rules import is_question
 from shampoo_queue.shell.syntax import Command, Pipeline, Script
 
-_TEST_PROGRAMS = ("test", "[")
+_TESTS = ("test", "[", "[[")
 _GREP = re.compile(r"""(?:(?:command|env|\w+=\S*) )*['"\\]?(?:\S*/)?[efz]?grep['"]?(?!\S)""")
-_LOOP = re.compile(r"(?:for|while|until)\s")
+_LOOPS = ("for", "select", "while", "until")
+_SHELL_LISTINGS = ("jobs", "trap")  # these would list nothing in the subshell that watches them
 _KILL_PROGRAMS = frozenset({"kill", "pkill", "killall"})
 # `exit 1` or the like, alone or as the last command of a group. It must not be conditional, as after `||`.
 _FAILS = re.compile(
@@ -22,7 +28,7 @@ _FAILS = re.compile(
     re.DOTALL,
 )
 # The next command looks at `$?`, or saves it in a variable.
-_READS_STATUS = re.compile(r"""[\s;]*(?:(?:if|case|test|\[+) [^;\n]*\$\?|(?P<variable>\w+)="?\$\?)""")
+_READS_STATUS = re.compile(r"""[\s;]*(?:(?:(?:if|case|test|\[+) |\(\()[^;\n]*\$\?|(?P<variable>\w+)="?\$\?)""")
 
 
 class Pipe(NamedTuple):
@@ -40,7 +46,7 @@ def list_pipes(script: Script) -> list[Pipe]:
     exits = [(pipeline, step) for pipeline in script.pipelines if (step := _find_exit(script, pipeline))]
     pipes = []
     for pipeline in script.pipelines:
-        if len(pipeline.stages) == 1:
+        if len(pipeline.stages) == 1 or pipeline.stages[0].program in _SHELL_LISTINGS:
             continue
         tests = [outer for outer in tested if _is_within(pipeline, [outer])]
         # In `if { dump | grep x; } > file`, grep writes a file too.
@@ -85,13 +91,13 @@ def _is_tested(script: Script, pipeline: Pipeline) -> bool:
     ``&& upload`` and ``|| exit 1`` only stop at a failure, so they test nothing but a question such as ``grep -q``.
     """
     last = pipeline.stages[-1]
-    if pipeline.is_condition or (last is pipeline.stages[0] and last.program in _TEST_PROGRAMS):
+    if pipeline.is_condition or (last is pipeline.stages[0] and (last.keyword or last.program) in _TESTS):
         return True
     for operator, other in pipeline.following:
         if operator == "||" and not _always_fails(script, other):
             return True
     if pipeline.following:
-        return ends_in_search(pipeline) and is_question(script, pipeline)
+        return ends_in_search(pipeline) and is_question(pipeline)
     reader = _READS_STATUS.match(script.text, pipeline.end)
     if reader and reader["variable"]:
         return not re.search(rf"""\bexit "?\$\{{?{reader["variable"]}\b""", script.text)
@@ -114,7 +120,7 @@ def _is_exit(command: Command) -> bool:
 def _find_left_loop(script: Script, step: Command) -> Command | None:
     """Return the innermost loop around a plain ``break``, and the outermost around any other exit."""
     around = [each for each in script.commands if each.start < step.start < each.end]
-    loops = [each for each in around if _LOOP.match(script.text, each.start)]
+    loops = [each for each in around if each.keyword in _LOOPS]
     if not loops:
         return None
     return loops[-1] if [word.text for word in step.words] == ["break"] else loops[0]
@@ -122,13 +128,9 @@ def _find_left_loop(script: Script, step: Command) -> Command | None:
 
 def _always_fails(script: Script, pipeline: Pipeline) -> bool:
     """Return whether a pipeline ends in ``exit 1`` or the like, itself or through a function such as ``die``."""
-    words = pipeline.stages[-1].words
-    if words and words[0].text in script.functions:
-        header = re.compile(rf"{re.escape(words[0].text)}\s*\(\s*\)\s*")
-        for definition in script.pipelines:
-            if match := header.match(script.text, definition.start):
-                return bool(_FAILS.fullmatch(script.text, match.end(), definition.end))
-    return bool(_FAILS.fullmatch(script.text, pipeline.start, pipeline.end))
+    function = script.functions.get(pipeline.stages[-1].program)
+    part = function.body if function else pipeline
+    return bool(_FAILS.fullmatch(script.text, part.start, part.end))
 
 
 def _is_detached(script: Script, pipeline: Pipeline) -> bool:

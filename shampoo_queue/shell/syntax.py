@@ -1,34 +1,39 @@
 """Find the pipelines of a shell command, by the grammar in chapter 2 of POSIX's "Shell and Utilities".
 
-This finds only where things begin and end. It expands nothing, and expects a command that the shell has accepted.
+It also follows what bash adds to that grammar, except for `coproc` and for the substitution `${ COMMAND; }`.
+It finds only where things begin and end. It expands nothing, and expects a command that the shell has accepted.
 """
 
 import re
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-NEEDS_RULES = re.compile(r"(?<![|>])\|(?!\|)|&&|\$\{?\?")  # text with any of these cannot be left to `-e` alone
+PIPE_CHARACTER = re.compile(r"(?<![|>])\|(?!\|)")
+NEEDS_RULES = re.compile(rf"{PIPE_CHARACTER.pattern}|&&|\$\{{?\?")  # text with these cannot be left to `-e` alone
 
 _BLANKS = re.compile(r"(?:[ \t]|\\\n)*+(?:#.*+)?")
 _LIST_END = re.compile(r"\Z|\)|;[;&]|(?:\}|then|elif|else|fi|do|done|esac)(?![^\s;&|<>()])")
 _SEPARATOR = re.compile(r";(?![;&])|&")
 _AND_OR = re.compile(r"&&|\|\|")
 _PIPE = re.compile(r"\|(?!\|)&?")
-_KEYWORD = re.compile(r"(?:\{|if|while|until|for|case|\[\[)(?![^\s;&|<>()])|\(")
+_NEGATION = re.compile(r"!(?=[\s(])")
+_TIME = re.compile(r"time(?:[ \t]+-p)?(?:[ \t]+--)?(?=[\s(])")
+_KEYWORD = re.compile(r"(?:\{|if|while|until|for|select|case|coproc|\[\[)(?![^\s;&|<>()])|\(")
 _FUNCTION = re.compile(r"function[ \t]+([^\s(]+)(?:[ \t]*\(\))?|([\w.:-]+)[ \t]*\([ \t]*\)")
-_REDIRECTION = re.compile(r"[0-9]*+(?:<<<|<<-?|[<>]&|<>|>[>|]|[<>](?!\())|&>>?")
-_ASSIGNMENT = re.compile(r"\w+=")
+_REDIRECTION = re.compile(r"(?:\{\w+\}|[0-9]*+)(?:<<<|<<-?|[<>]&|<>|>[>|]|[<>](?!\())|&>>?")
+_ASSIGNMENT = re.compile(r"\w+(?:\[.*\])?\+?=")
+_INDEXED_ASSIGNMENT = re.compile(r"\w+\[(?=[^\n;=]*?\]\+?=)")  # its index may have blanks and operators
 _STDOUT_REDIRECTION = re.compile(r"[1&]?>[>|]?")
 _STDIN_REDIRECTION = re.compile(r"0?<.*")
 _STREAM = re.compile(r"/dev/(?:null|stdout|stderr|tty|fd/[12])")
-_STATUS = re.compile(r"\$\{?(\?|PIPESTATUS)")
+_SPECIAL_VARIABLE = re.compile(r"\$(?:\{[#!]?)?(\?|_\b|PIPESTATUS\b)")
 _ONLY_READS = re.compile(r"\s*<")  # bash's `$(< FILE)`, which must have nothing else in it
 _QUOTING = re.compile(r"""['"\\]""")
 _WORD_END = " \t\n;&|<>()"
 
 
 class UnknownSyntax(Exception):
-    """The command has syntax beyond POSIX that this module cannot follow."""
+    """The command cannot be rewritten safely. The message says why, and can follow the word "because"."""
 
 
 class Word(NamedTuple):
@@ -47,6 +52,7 @@ class Command(NamedTuple):
     writes_file: bool  # whether its stdout is redirected to a file, which `/dev/null` and the like are not
     reads_file: bool  # whether its stdin is redirected
     group: list[list[Pipeline]]  # the lists in its braces or parentheses
+    keyword: str  # what opens it if it is compound, such as `for`, `[[` or `((`
 
     @property
     def program(self) -> str:
@@ -59,7 +65,7 @@ class Pipeline:
     """One or more commands that are joined by ``|``.
 
     Attributes:
-        opening: The offset of its ``!``, or else of its first stage.
+        opening: The offset of its ``!`` or ``time``, or else of its first stage.
         operator: The ``&&`` or ``||`` before it, if any.
         read_as: ``?`` or ``PIPESTATUS``, if the next step reads its status from that variable.
         is_condition: It follows ``!``, or is part of the condition of an ``if``, ``while`` or ``until``.
@@ -87,14 +93,24 @@ class Pipeline:
         return self.stages[-1].end
 
 
+class Function(NamedTuple):
+    """A function that the command defines."""
+
+    body: Command
+    read_as: str  # what a call makes of the `read_as` of the step before it
+
+
 class Script(NamedTuple):
     """A command's text, and what it contains at every depth."""
 
     text: str
+    is_bash: bool  # other shells read `((`, `time` and some quotes differently
     pipelines: list[Pipeline]  # with the inner ones first
     lists: list[list[Pipeline]]  # the same, as they are joined by `&&` and `||`
-    functions: dict[str, str]  # the names that it defines, each with the `read_as` of the step before a call
-    discarded: list[int]  # the offset inside each substitution whose status the shell discards
+    functions: dict[str, Function]
+    discarded: list[range]  # the inside of each substitution whose status the shell discards
+    variables: list[Word]  # each use of `?`, `_` and `PIPESTATUS`, whose values depend on the step before
+    stderr_pipes: dict[int, int]  # for each `|&`, the end of the stage before it and the offset of its `&`
 
     @property
     def commands(self) -> list[Command]:
@@ -106,7 +122,7 @@ class Insertions:
     """Text to insert into a command. None may have a newline, which would disturb here-documents."""
 
     def __init__(self, text: str) -> None:
-        self._text = text
+        self._text = list(text)
         self._before = [""] * len(text)
         self._after = [""] * len(text)
 
@@ -115,9 +131,14 @@ class Insertions:
         self._before[start] = before + self._before[start]
         self._after[end - 1] += after
 
-    def apply(self) -> str:
-        """Return the command with all insertions."""
-        return "".join(map("".join, zip(self._before, self._text, self._after, strict=True)))
+    def remove(self, offset: int) -> None:
+        """Leave out one character of the command."""
+        self._text[offset] = ""
+
+    def apply(self, start: int = 0, end: int | None = None) -> str:
+        """Return the command, or a part of it, with all insertions."""
+        characters = list(zip(self._before, self._text, self._after, strict=True))
+        return "".join(map("".join, characters[start:end]))
 
 
 def unquote(word: str) -> str:
@@ -125,11 +146,15 @@ def unquote(word: str) -> str:
     return _QUOTING.sub("", word)
 
 
-def parse(text: str) -> Script:
+def parse(text: str, *, is_bash: bool) -> Script:
     """Parse a command, or raise `UnknownSyntax`."""
-    parser = _Parser(Script(text, [], [], {}, []), 0, len(text), Pipeline())
-    parser.read_all()
-    return parser.script
+    script = _create_script(text, is_bash=is_bash)
+    _Parser(script, 0, len(text), Pipeline()).read_all()
+    return script
+
+
+def _create_script(text: str, *, is_bash: bool) -> Script:
+    return Script(text, is_bash, [], [], {}, [], [], {})
 
 
 class _Parser:
@@ -151,6 +176,18 @@ class _Parser:
     def read_expansions(self) -> None:
         self._read_until("", quotes="")
 
+    def read_arithmetic(self) -> bool:
+        """Read from ``((`` to the match of the second parenthesis, and return whether another follows at once."""
+        start = self._at
+        self._at += 2
+        depth = 1
+        while depth:
+            self._read_until("()", quotes="'\"")
+            depth += 1 if self._expect("[()]") == "(" else -1
+        if "PIPESTATUS" in self._text[start : self._at]:  # here it needs no `$`
+            self._note_variable("PIPESTATUS")
+        return bool(self._skip(r"\)"))
+
     # Commands
 
     def _read_list(self, *, is_condition: bool = False) -> list[list[Pipeline]]:
@@ -167,6 +204,8 @@ class _Parser:
                     pipeline.following.append((operator, latest))
                 pipelines.append(latest)
             separator = self._take(_SEPARATOR)
+            if not (separator or self._text.startswith("\n", self._at) or _LIST_END.match(self._text, self._at)):
+                raise self._unknown()
             for pipeline in pipelines:
                 pipeline.is_condition |= is_condition
                 pipeline.is_background = separator == "&"
@@ -179,9 +218,13 @@ class _Parser:
     def _read_pipeline(self) -> Pipeline:
         self._skip(_BLANKS)
         opening = self._at
-        is_negated = bool(self._skip(r"!(?=[\s(])"))
+        is_negated = False
+        while (negation := self._take(_NEGATION)) or (self.script.is_bash and self._take(_TIME)):
+            is_negated |= bool(negation)
         pipeline = Pipeline([self._read_command()], opening, is_negated=is_negated, is_condition=is_negated)
-        while self._take(_PIPE):
+        while operator := self._take(_PIPE):
+            if operator == "|&":
+                self.script.stderr_pipes[pipeline.end] = self._at - 1
             self._skip_lines()
             pipeline.stages.append(self._read_command())
         self.script.pipelines.append(pipeline)
@@ -197,19 +240,20 @@ class _Parser:
             self._skip_lines()
             self._previous = caller = Pipeline()
             body = self._read_command()
-            self.script.functions[function[1] or function[2]] = caller.read_as
-            return body._replace(start=start, words=[], group=[])
-        keyword = self._take(_KEYWORD)
+            self.script.functions[function[1] or function[2]] = Function(body, caller.read_as)
+            return body._replace(start=start, words=[], group=[], keyword="function")
+        keyword = "((" if self.script.is_bash and self._skip_arithmetic() else self._take(_KEYWORD)
         group = self._read_compound(keyword) if keyword else []
         self._previous = previous
-        command = self._read_words(start, group, is_compound=bool(keyword))
-        previous.read_as = self.script.functions.get(command.program) or previous.read_as
+        command = self._read_words(start, keyword, group)
+        if called := self.script.functions.get(command.program):
+            previous.read_as = called.read_as or previous.read_as
         discarded = self.script.discarded
-        if not keyword and not command.words and discarded and discarded[-1] > start:
+        if not keyword and not command.words and discarded and discarded[-1].start > start:
             discarded.pop()  # an assignment has the status of its last substitution
         return command
 
-    def _read_words(self, start: int, group: list[list[Pipeline]], *, is_compound: bool) -> Command:
+    def _read_words(self, start: int, keyword: str, group: list[list[Pipeline]]) -> Command:
         """Read the rest of a command, which is only redirections if it is compound."""
         end = self._at
         words: list[Word] = []
@@ -223,13 +267,13 @@ class _Parser:
                     reads_file = target.text != "/dev/stdin"
                 elif _STDOUT_REDIRECTION.fullmatch(operator):
                     writes_file = not _STREAM.fullmatch(unquote(target.text))
-            elif not is_compound and (word := self._read_word()).text:
+            elif not keyword and (word := self._read_word(may_assign=not words)).text:
                 if words or not _ASSIGNMENT.match(word.text):
                     words.append(word)
             elif end == start:
                 raise self._unknown()
             else:
-                return Command(start, end, words, writes_file, reads_file, group)
+                return Command(start, end, words, writes_file, reads_file, group, keyword)
             end = self._at
 
     def _read_compound(self, keyword: str) -> list[list[Pipeline]]:
@@ -243,10 +287,11 @@ class _Parser:
         elif keyword == "case":
             self._read_case()
         elif keyword == "[[":
-            while not self._take(r"\]\]"):
-                if not self._read_word().text:
-                    self._expect(r"[\n&|<>()]")
-        else:
+            self._read_tokens(r"\]\](?![^\s;&|<>()])")
+        elif keyword == "coproc":
+            self._at -= len(keyword)
+            raise self._unknown()
+        elif keyword != "((":
             self._read_loop(keyword)
         return group
 
@@ -262,8 +307,10 @@ class _Parser:
     def _read_loop(self, keyword: str) -> None:
         previous = self._previous
         self._previous = before = Pipeline()
-        if keyword == "for":
-            self._expect(r"\w+|\(\(.*?\)\)")
+        has_condition = keyword in ("while", "until")
+        if not has_condition:
+            if not (self._take(r"\w+") or self._skip_arithmetic()):
+                raise self._unknown()
             self._skip_lines()
             if self._take("in"):
                 while self._read_word().text:
@@ -275,7 +322,7 @@ class _Parser:
         self._expect("do")
         body = self._read_list()
         previous.read_as = before.read_as or previous.read_as
-        if body and keyword != "for":  # as in `until [ $? = 0 ]; do STEP; done`
+        if body and has_condition:  # as in `until [ $? = 0 ]; do STEP; done`
             body[-1][-1].read_as = before.read_as
         self._expect("done")
 
@@ -295,40 +342,68 @@ class _Parser:
 
     # Words
 
-    def _read_word(self) -> Word:
+    def _read_word(self, *, may_assign: bool = False) -> Word:
         """Read a word, which is empty if an operator is next."""
         self._skip(_BLANKS)
         start = self._at
-        if self._skip(r"[<>]\("):  # a process substitution, where /bin/sh is bash
+        if self._skip(r"[<>]\("):  # a process substitution
             self._read_substitution()
-        elif self._skip(r"\w+=\("):  # an array
-            self._read_list()
-            self._expect(r"\)")
+        elif may_assign and self._skip(_INDEXED_ASSIGNMENT):
+            self._read_until("]", quotes="'\"")
         self._read_until(_WORD_END, quotes="'\"")
+        if self._skip(r"(?<=\S=)\("):  # an array
+            self._read_tokens(r"\)")
         return Word(start, self._text[start : self._at])
+
+    def _read_tokens(self, closing: str) -> None:
+        """Advance over ``closing``, through words and operators that are no commands."""
+        while not self._take(closing):
+            if self._skip(r"\("):
+                self._read_tokens(r"\)")
+            elif not self._read_word().text:
+                self._expect(r"[\n&|<>]")
 
     def _read_until(self, stops: str, *, quotes: str) -> None:
         """Advance to one of these characters or to the end, over escapes, expansions and text in ``quotes``."""
         while self._at < len(self._text) and (character := self._text[self._at]) not in stops:
-            if status := _STATUS.match(self._text, self._at):
-                self._previous.read_as = status[1]
+            if variable := _SPECIAL_VARIABLE.match(self._text, self._at):
+                self._note_variable(variable[1])
             if character == "'" and character in quotes:
                 self._expect("'[^']*'")
             elif character in quotes:
                 self._read_enclosed('"', '"', quotes="")
-            elif self._text.startswith("$((", self._at):
-                self._at += 1
-                self._read_arithmetic()
+            elif self._skip(r"\$(?=\()"):
+                if not self._skip_arithmetic():
+                    self._at += 1
+                    self._read_substitution()
             elif self._text.startswith("${", self._at):
-                self._read_enclosed("${", "}", quotes=quotes or '"')
-            elif self._skip(r"\$\("):
-                self._read_substitution()
+                self._read_parameter(quotes)
+            elif self.script.is_bash and self._text.startswith("$[", self._at):  # an older form of `$((`
+                self._read_enclosed("$[", "]", quotes="")
             elif character == "`":
                 self._read_backquotes()
             elif "'" in quotes and self._text.startswith("$'", self._at):
                 self._expect(r"(?s)\$'(?:\\.|[^'\\])*+'")
             else:
                 self._skip(r"(?s)\\.|\$\$|.")
+
+    def _note_variable(self, name: str) -> None:
+        self.script.variables.append(Word(self._at, name))
+        if name != "_" and self._previous.read_as != "PIPESTATUS":  # whatever keeps that variable keeps `$?` too
+            self._previous.read_as = name
+
+    def _read_parameter(self, quotes: str) -> None:
+        if self._text.startswith(("${ ", "${\t", "${\n", "${|"), self._at):
+            raise self._unknown()
+        # Only bash pairs single quotes inside the braces of `"${...}"`.
+        self._read_enclosed("${", "}", quotes=quotes or ("'\"" if self.script.is_bash else '"'))
+
+    def _skip_arithmetic(self) -> bool:
+        """Advance over ``((...))`` if it is next. As in bash, ``((a; b) | c)`` is two subshells instead."""
+        if not self._text.startswith("((", self._at):
+            return False
+        draft = _create_script(self.script.text, is_bash=self.script.is_bash)
+        return _Parser(draft, self._at, len(self._text), Pipeline()).read_arithmetic() and self.read_arithmetic()
 
     def _read_substitution(self) -> None:
         start = self._at
@@ -338,17 +413,12 @@ class _Parser:
 
     def _add_substitution(self, start: int) -> None:
         if not _ONLY_READS.match(self._text, start):
-            self.script.discarded.append(start)
+            self.script.discarded.append(range(start, self._at))
 
     def _read_enclosed(self, opening: str, closing: str, *, quotes: str) -> None:
         self._at += len(opening)
         self._read_until(closing, quotes=quotes)
         self._expect(re.escape(closing))
-
-    def _read_arithmetic(self) -> None:
-        depth = 0
-        while depth := depth + (1 if self._expect("[()]") == "(" else -1):
-            self._read_until("()", quotes="")
 
     def _read_backquotes(self) -> None:
         start = self._at
@@ -399,4 +469,4 @@ class _Parser:
         return token
 
     def _unknown(self) -> UnknownSyntax:
-        return UnknownSyntax(self._text[self._at : self._at + 20])
+        return UnknownSyntax(f"of the syntax at {self._text[self._at : self._at + 20]!r}")

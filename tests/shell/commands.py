@@ -1,11 +1,11 @@
-"""Run a command as a worker would, in each shell that `/bin/sh` may be."""
+"""Run a command as a worker would, in each shell that it may use."""
 
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from shampoo_queue.shell.inspection import SHELL
+from shampoo_queue.shell.interpreter import Shell, find_shell
 from shampoo_queue.shell.pipefail import FailedStage, prepare
 from tests.support.programs import require
 from tests.worker.helpers import TIMEOUT
@@ -16,14 +16,27 @@ first() { read -r line; echo "$line"; }; grep() { read -r line; [ "$line" = "$2"
 """
 
 
-@pytest.fixture(autouse=True, params=[SHELL, pytest.param("bash", marks=pytest.mark.integration)])
-def _shell(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Use this machine's shell, and then bash under the name `sh`, as Fedora and macOS have it."""
+@pytest.fixture(
+    autouse=True,
+    params=["sh", *(pytest.param(name, marks=pytest.mark.integration) for name in ("bash", "dash", "bash as sh"))],
+)
+def shell(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shell:
+    """Use this machine's `/bin/sh`, then bash, and then each shell that `/bin/sh` may be."""
     monkeypatch.chdir(tmp_path)
-    if request.param == "bash":
-        (tmp_path / "sh").symlink_to(require("bash"))
-        for module in ("pipefail", "inspection"):
-            monkeypatch.setattr(f"shampoo_queue.shell.{module}.SHELL", str(tmp_path / "sh"))
+    program = None if request.param == "sh" else require(request.param.split()[0])
+    monkeypatch.setenv("PATH", str(tmp_path))
+    if program:
+        (tmp_path / ("bash" if request.param == "bash" else "sh")).symlink_to(program)
+        monkeypatch.setattr("shampoo_queue.shell.interpreter.FALLBACK", str(tmp_path / "sh"))
+    return find_shell()
+
+
+def run_plainly(text: str, *options: str) -> tuple[int, bytes, bytes, None]:
+    """Run a command in the same shell, without any rewriting. The result compares with that of `run`."""
+    shell = find_shell()
+    arguments = [shell.path, *shell.options, *options, "-c", text]
+    plain = subprocess.run(arguments, input=b"payload\n", capture_output=True, timeout=TIMEOUT, check=False)
+    return plain.returncode, plain.stdout, plain.stderr, None
 
 
 def run(text: str, *, is_check: bool = False) -> tuple[int, bytes, bytes, FailedStage | None]:

@@ -7,9 +7,8 @@ import sys
 import pytest
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.shell import inspection
 from shampoo_queue.shell.pipefail import FailedStage, check_pipes, prepare
-from tests.shell.commands import FUNCTIONS, _shell, run  # noqa: F401
+from tests.shell.commands import FUNCTIONS, run, run_plainly, shell  # noqa: F401
 
 PYTHON = shlex.join([sys.executable, "-ISc"])
 ENDLESS = "while True: print('1\\n' * 10_000)"
@@ -59,6 +58,10 @@ FAILING = [
     "{ dump && echo more; echo last; } | copy",
     "for n in 1 2; do dump && [ $n = 1 ] && echo $n; done | copy",
     "{ dump; echo more; } | copy & wait",
+    r'dump "exit \${PIPESTATUS[0]}" PIPESTATUS | copy',
+    "((dump) | copy)",
+    "dump <<END | copy\nset -o pipefail\nEND",
+    "f() {\n  set -o pipefail\n}; dump | copy",
     "exit 3 | copy",
     f"exec {PYTHON} 'raise SystemExit(3)' | copy",
     f"dump | copy; exec {PYTHON} pass",
@@ -184,8 +187,7 @@ def test_failed_stage_is_noticed(command: str) -> None:
 @pytest.mark.parametrize("command", ORDINARY)
 def test_ordinary_command_keeps_its_meaning(command: str) -> None:
     text = FUNCTIONS + command
-    plain = subprocess.run([inspection.SHELL, "-c", text], input=b"payload\n", capture_output=True, check=False)
-    assert run(text) == (plain.returncode, plain.stdout, plain.stderr, None)
+    assert run(text) == run_plainly(text)
 
 
 @pytest.mark.parametrize("command", TESTED)
@@ -268,7 +270,7 @@ def test_stage_is_named_without_its_options(command: str, name: str) -> None:
 @pytest.mark.parametrize("command", ["true", "a || b", "a 'b | c'", "! a | grep b", "cd a && b"])
 def test_command_without_a_pipe_to_judge_runs_as_it_is(command: str) -> None:
     with prepare(command) as prepared, prepared.start(stderr=subprocess.DEVNULL) as process:
-        assert process.args == [inspection.SHELL, "-ec", command]
+        assert str(process.args[-1]).removeprefix("trap 'exit 143' TERM; ") == command
 
 
 @pytest.mark.parametrize("command", ["eval 'a | b'", r"echo `a \`b | c\``", "exec 3>a 4>a 5>a 6>a 7>a 8>a; a | b"])

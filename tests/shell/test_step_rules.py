@@ -2,14 +2,12 @@
 
 import itertools
 import os
-import subprocess
 
 import pytest
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.shell import inspection
 from shampoo_queue.shell.pipefail import check_pipes, prepare
-from tests.shell.commands import FUNCTIONS, _shell, run  # noqa: F401
+from tests.shell.commands import FUNCTIONS, run, run_plainly, shell  # noqa: F401
 
 # Each ends at `dump`.
 ENDING = [
@@ -54,6 +52,7 @@ ENDING = [
     "exec 3>&1; a=`dump >&3; echo more`",
     "{ dump; echo more; } & wait $!",
     "trap : USR1; kill -s USR1 $$; dump",
+    "kill() { dump; }; kill -9 1 && echo upload",
 ]
 # Each does what it does in a shell without `-e`.
 GOING_ON = [
@@ -101,6 +100,11 @@ GOING_ON = [
     "diff() { false; }; LC_ALL=C diff -rq a b && echo no",
     "git() { false; }; git -C a diff --cached --quiet && echo no",
     "echo a | grep -iq 'b c' && echo no",
+    "which() { false; }; which missing && echo no",
+    "type missing >/dev/null 2>&1 && echo no",
+    "hash missing 2>/dev/null && echo no",
+    "pgrep() { false; }; pgrep -x missing && echo no",
+    ": & wait $!; kill -0 $! 2>/dev/null && echo no",
     # The shell discards the status.
     "for n in $(false; echo a); do echo $n; done",
     'echo "$(dump; echo more)" `dump; echo more`',
@@ -119,28 +123,17 @@ GOING_ON = [
     "trap 'echo $?; dump' EXIT; exit 7",
     "trap 'a=$?; dump; exit $a' EXIT; exit 7",
     "trap 'dump; echo more' USR1; kill -s USR1 $$",
-    "trap '' USR1; trap - EXIT; trap INT; trap",
+    "trap '' USR1; trap - EXIT; trap INT; trap - TERM; trap",
     "trap : EXIT\nmissing || true",
+]
+BACKGROUND = [
     "{ dump; echo more; } & wait",
+    "(dump; echo more) & wait",
     "(dump && echo no; echo more)& wait",
     "for n in 1 2; do dump; done & wait",
     "f() { dump; echo more; }; f & wait",
     "echo a | { dump; copy; } & wait",
 ]
-IN_BASH = [
-    "[[ a == b && c ]] && echo no",
-    "a=1; (( a && 0 )) && echo no; (( a && (a + 1) ))",
-    'echo a > file; echo "$(< file)"',
-    "copy < <(dump; echo more)",
-    "dump | grep -q whole; echo ${PIPESTATUS[@]}",
-    "dump | copy && echo ${PIPESTATUS[@]}",
-    r"echo $'a\' && b; c\'' && echo yes",
-]
-
-
-def run_plainly(text: str) -> tuple[int, bytes, bytes, None]:
-    plain = subprocess.run([inspection.SHELL, "-c", text], input=b"payload\n", capture_output=True, check=False)
-    return plain.returncode, plain.stdout, plain.stderr, None
 
 
 @pytest.mark.parametrize("command", ENDING)
@@ -154,12 +147,9 @@ def test_command_goes_on(command: str) -> None:
     assert run(text) == run_plainly(text)
 
 
-def test_syntax_of_bash_keeps_its_meaning() -> None:
-    is_bash = run_plainly("echo $BASH_VERSION")[1].strip()
-    for command in IN_BASH if is_bash else []:
-        text = f"{FUNCTIONS}{command}\necho next"
-        assert run(text) == run_plainly(text), command
-    assert run(FUNCTIONS + "dump; true | true; echo ${PIPESTATUS[0]}")[:2] == (3, b"half\n")
+@pytest.mark.parametrize("command", BACKGROUND)
+def test_failed_step_ends_its_background_group_but_a_bare_wait_goes_on(command: str) -> None:
+    assert run(f"{FUNCTIONS}{command}\necho next")[:2] == (0, b"half\nnext\n")
 
 
 @pytest.mark.parametrize("length", [2, pytest.param(3, marks=pytest.mark.integration)])

@@ -22,6 +22,7 @@ INTEGRATION = {
     "mariadbd": "mariadb-server-core",
     "bash": "bash",
     "jq": "jq",
+    "dash": "dash",
     "setsid": "util-linux",
     "timeout": "coreutils",
 }

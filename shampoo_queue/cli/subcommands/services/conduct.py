@@ -22,6 +22,7 @@ from shampoo_queue.conductor.opening import open_conductor
 from shampoo_queue.conductor.own_workers import OwnWorkers
 from shampoo_queue.conductor.plan import load_plan
 from shampoo_queue.shell.inspection import check_command, check_foreground
+from shampoo_queue.shell.interpreter import find_shell
 from shampoo_queue.shell.pipefail import check_pipes
 from shampoo_queue.transport.embedded import default_path
 from shampoo_queue.util.signals import stop_on_signals
@@ -173,6 +174,7 @@ def _announce(commands: Commands) -> None:
         f"code:    {commands.code}",
         f"check:   {commands.check or 'none, so tasks land without one; to add one, give --check'}",
         f"review:  {commands.review or 'none, so each task waits for a person; to add one, give --review'}",
+        f"shell:   {find_shell().path}",
         "These commands run with your rights, in checkouts of the repository. That is no sandbox.",
     )
 

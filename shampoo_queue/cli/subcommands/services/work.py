@@ -84,9 +84,9 @@ def work(
       shampoo call job_enqueue --kind greet --payload '{"name": "Ada"}'
       shampoo work tasks:app
 
-    With --exec, /bin/sh runs COMMAND for each job, with the payload on stdin. Exit status 0 completes the job with
-    stdout as its result, 65 fails it, 75 defers it for five minutes, and any other retries it. A failure in
-    any stage of a pipe counts, unless the command tests that pipe.
+    With --exec, bash runs COMMAND for each job, with the payload on stdin. If PATH has no bash 4.4 or later, /bin/sh
+    does. Exit status 0 completes the job with stdout as its result, 65 fails it, 75 defers it for five minutes, and any
+    other retries it. A failure in any stage of a pipe counts, unless the command tests that pipe.
 
     \b
     Example with a shell command:
