@@ -2,5 +2,5 @@
 
 `reader` reads the queue and the repository into the records of `state`. `rules` turns those into the decisions of
 `decisions`, without I/O, and `conductor` applies them. `repository` moves the branches, with the help of `history` and
-`merging`.
+`merging`. `README.md` lists the rules.
 """

@@ -270,7 +270,8 @@ def test_stage_is_named_without_its_options(command: str, name: str) -> None:
 @pytest.mark.parametrize("command", ["true", "a || b", "a 'b | c'", "! a | grep b", "cd a && b"])
 def test_command_without_a_pipe_to_judge_runs_as_it_is(command: str) -> None:
     with prepare(command) as prepared, prepared.start(stderr=subprocess.DEVNULL) as process:
-        assert str(process.args[-1]).removeprefix("trap 'exit 143' TERM; ") == command
+        assert isinstance(process.args, list)
+        assert process.args[-1].removeprefix("trap 'exit 143' TERM; ") == command
 
 
 @pytest.mark.parametrize("command", ["eval 'a | b'", r"echo `a \`b | c\``", "exec 3>a 4>a 5>a 6>a 7>a 8>a; a | b"])

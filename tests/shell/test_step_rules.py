@@ -169,6 +169,11 @@ def test_every_list_ends_the_command_exactly_if_a_step_fails_with_no_alternative
             assert run(FUNCTIONS + command)[:2] == (status, stdout), command
 
 
+@pytest.mark.parametrize("step", ["a=$(STEP)", "STEP && echo no", "STEP | copy", "a=$(STEP | copy)"])
+def test_status_of_a_wait_becomes_that_of_the_command(step: str) -> None:
+    assert run(f"{FUNCTIONS}{step.replace('STEP', '(exit 75)')}; echo next")[:2] == (75, b"")
+
+
 def test_last_question_decides_the_status_of_the_command() -> None:
     assert run("[ -e built ] && echo tested")[0] == 1
 

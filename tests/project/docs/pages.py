@@ -7,7 +7,7 @@ from scripts.generate import ROOT
 
 PAGES = {
     path.relative_to(ROOT).as_posix(): path.read_text("utf-8")
-    for pattern in ("*.md", "[!.]*/README.md", "docs/**/*.md", "examples/*/README.md", "lua/*.md")
+    for pattern in ("*.md", "[!.]*/README.md", "docs/**/*.md", "[!.]*/*/README.md", "lua/*.md")
     for path in sorted(ROOT.glob(pattern))
 }
 
