@@ -322,8 +322,8 @@ logging.getLogger().addHandler(EventHandler(logging.ERROR))  # the default in ve
 
 @pytest.mark.parametrize("runs_in", ["thread", "process"])
 def test_sentry_gets_one_event_with_the_tasks_own_exception(monkeypatch: pytest.MonkeyPatch, runs_in: str) -> None:
-    module = find_block("docs/how-to/sentry.md", "python", title="reporting.py")
-    settings = find_block("docs/how-to/sentry.md", "python", heading="Django")
+    module = (ROOT / "examples" / "sentry_reporting.py").read_text("utf-8")
+    settings = find_block("examples/README.md", "python", heading="Sentry with Django")
     append("mysite/reporting.py", module)
     append("mysite/settings.py", f'{settings}TASKS["default"]["OPTIONS"]["runs_in"] = "{runs_in}"')
     append("mysite/tasks.py", FAILING_TASK)

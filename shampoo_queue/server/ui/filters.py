@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.results import JobInfo, format_time
@@ -117,6 +117,11 @@ def spell_out_cause(filters: Mapping[str, str], jobs: Sequence[JobInfo]) -> dict
     return shown
 
 
+def format_query(parameters: Mapping[str, str]) -> str:
+    """Return the end of an address with these parameters, which is empty if there are none."""
+    return f"?{urlencode(parameters)}" if parameters else ""
+
+
 def build_job_url(job_id: str) -> str:
     """Return the path of a job's page."""
     return f"/ui/jobs/{quote(job_id, safe='')}"
@@ -150,6 +155,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "untrusted_block": format_untrusted_block,
     "masked": mask_credentials,
     "project_filter": lambda project: {"project": project} if project else {"untagged": "1"},
+    "query": format_query,
     "only": lambda filters, *names: {name: filters[name] for name in names if name in filters},
     "with_error": spell_out_cause,
     "for_jobs": convert_group_filters,

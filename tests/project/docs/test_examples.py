@@ -21,7 +21,6 @@ from unittest.mock import patch
 import pytest
 from sqlalchemy import event
 
-from scripts.generate import ROOT
 from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract import TOOLS
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
@@ -156,7 +155,7 @@ def test_job_for_another_language_stays_queued(queue: Queue, monkeypatch: pytest
 
 def test_dashboard_guide_issues_a_token(queue: Queue) -> None:
     queue.principal("default", "default", conductor=True)
-    (arguments,) = find_commands("docs/how-to/dashboard.md", "shampoo", heading="Sign in with a token")
+    (arguments,) = find_commands("docs/how-to/monitoring.md", "shampoo", heading="Sign in with a token")
     result = Cli(queue).run(*arguments)
     assert result.status == 0, result.err
     assert result.out.startswith(b"shp_")
@@ -255,11 +254,6 @@ def test_flask_worker_calls_the_factory(decorator: str, monkeypatch: pytest.Monk
 def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for source in find_blocks(f"docs/how-to/{guide}.md", "python"):
         import_example("example", source, monkeypatch)
-
-
-def test_sentry_guide_quotes_the_tested_example() -> None:
-    source = find_block("docs/how-to/sentry.md", "python", title="reporting.py")
-    assert source in (ROOT / "examples" / "sentry_app.py").read_text("utf-8")
 
 
 def test_readme_core_example_runs_twice(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:

@@ -61,7 +61,8 @@ def test_start_of_a_long_entry_is_masked_without_decoding(boss: Client, ada: Bro
 def test_text_as_stored_goes_only_to_those_who_may_answer(boss: Client, ada: Browser, sign_in: SignIn) -> None:
     job_id = ask(boss, steps={"a&b": LETTER}, values={"other": "token=hunter2"})
     path = f"/ui/jobs/{job_id}"
-    link = find_link(ada, path, "as stored")
+    link = find_link(ada, f"{path}?kind=k", "as stored")
+    assert find_link(ada, link, "Back to the job").startswith(f"{path}?kind=k&after=")
     text = check_page(ada.get(link)).text
     assert LETTER in text and "hunter2" not in text
     for user in (sign_in("reader", "p", scope="ops:read"), sign_in("worker", "p", conductor=False)):

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import urlencode
 
 from starlette.responses import Response
 
@@ -13,7 +12,7 @@ from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.reports.counts import count_queues
 from shampoo_queue.server.ui.addresses import PAGE_SIZE, describe_paging, read_typed_filters
-from shampoo_queue.server.ui.filters import build_job_url
+from shampoo_queue.server.ui.filters import build_job_url, format_query
 from shampoo_queue.server.ui.forms import Form, read_number, read_text, refuse_outdated
 from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.rendering import Page, redirect
@@ -49,13 +48,13 @@ async def _count_waiting(page: Page, filters: Mapping[str, str]) -> tuple[int, b
     return sum(queue.waiting for queue in queues), tally.has_more_queues
 
 
-def find_place(page: Page, job: JobInfo) -> dict[str, Any]:
+def find_place(page: Page, job: JobInfo | None = None) -> dict[str, Any]:
     """Return the query parameters that keep a job's place in the inbox, also once it has been answered.
 
     They are the inbox's filters, and ``after``, the cursor of the jobs behind it. A job that never waited has none.
     """
     place = page.read_filters(*_FILTERS, "after")
-    if job.waiting_since:
+    if job and job.waiting_since:
         place.setdefault("after", f"{round(job.waiting_since.timestamp() * 1000)}:{job.job_id}")
     return place
 
@@ -67,7 +66,7 @@ async def open_next(page: Page) -> Response:
         records.list_jobs, waiting=True, brief=True, limit=1, cursor=page.get("after"), **filters
     )
     path = build_job_url(listing.entries[0].job_id) if listing.entries else "/ui/inbox"
-    return redirect(page.request, f"{path}?{urlencode(filters)}".rstrip("?"))
+    return redirect(page.request, path + format_query(filters))
 
 
 async def send_message(page: Page, form: Form, job_id: str, action: str, event: str) -> Outcome:

@@ -86,7 +86,14 @@ async def show_saved(page: Page, job_id: str) -> Response:
         raise Denied("the text as stored requires a conductor's token with the ops:write scope")
     entries = await page.user.run(saved.read_saved, job_id, name=name, max_bytes=max_bytes, unmasked=unmasked)
     return page.render(
-        "saved.html", live=False, job_id=job_id, only=name, saved=entries, unmasked=unmasked, may_unmask=may_unmask
+        "saved.html",
+        live=False,
+        job_id=job_id,
+        only=name,
+        saved=entries,
+        unmasked=unmasked,
+        may_unmask=may_unmask,
+        place=find_place(page),
     )
 
 

@@ -1,11 +1,5 @@
-# Report errors to Sentry
+"""Report each failed attempt to Sentry once, tagged with the job's kind and ID. See README.md for the setup."""
 
-## Add the reporting module
-
-Install `sentry-sdk`, and set `SENTRY_DSN` in the worker's environment. Then save this module as
-`reporting.py`.
-
-```python title="reporting.py"
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -82,57 +76,3 @@ def report_to_sentry(app: App) -> None:
     app.worker.middleware(report_exception)
     app.worker.on_done(report_worker_error)
     app.worker.on_shutdown(send_pending_events)
-```
-
-## Connect the module to your app
-
-Call `report_to_sentry` right after you create the app:
-
-```python title="tasks.py"
-from reporting import report_to_sentry
-from shampoo_queue import App
-
-app = App()
-report_to_sentry(app)
-```
-
-If you have [middleware](workers.md#add-middleware-and-hooks) of your own, add it after this call, so that Sentry gets its
-exceptions too.
-
-If you use a plain [`Worker`](workers.md), change `report_to_sentry` to take the worker, and replace `app.worker` with
-`worker` in its body.
-
-### Django
-
-With Django tasks, the backend calls `report_to_sentry` for you. Save the module as `mysite/reporting.py`, and add the
-function to the [backend's options](django.md#configure-the-backend):
-
-```python title="mysite/settings.py"
-TASKS["default"].setdefault("OPTIONS", {})["setup"] = "mysite.reporting.report_to_sentry"
-```
-
-Only the worker imports the reporting module. To report your site's errors too, move the call of `sentry_sdk.init` from
-that module to your settings. Import `filter_event` there and keep passing it as `before_send`, because it removes the
-tasks' arguments and the duplicate events.
-
-## Keep arguments out of Sentry
-
-The module removes local variables and breadcrumbs from a job's events. An argument therefore reaches Sentry only if the
-message of an exception or of a logged error quotes it.
-
-## What is reported
-
-Each failed attempt is one event in Sentry, with the tags `job.kind`, `job.id` and `job.attempt`.
-
-| If the attempt | Sentry gets |
-|---|---|
-| Raises an exception | The exception, with its type and stack frames |
-| Raises `Fail` or `Release` | The `Fail` or `Release`. If you wrote `raise ... from error`, it gets that error instead |
-| Exceeds its time limit, or its process dies | A message, such as `TimeLimitExceeded: time limit of 30 s exceeded` |
-| Completes, raises `Defer`, is cancelled or loses its lease | Nothing |
-
-Some failures never reach Sentry, so [monitor the queue](monitoring.md) as well:
-
-- A worker that is killed cannot report the jobs that it was running, even if that was their last attempt.
-- A job can fail without ever running, for example because a job that it depends on has failed.
-- Exceeded time limits and dead processes are reported by an `on_done` hook, which a crash or a deploy can skip.
