@@ -56,9 +56,11 @@ _IDS = r"""
 # A word that can be pronounced, with a number before or after it, such as the name in `przelewy24` or `eu-west-1`.
 # A random ID seldom has this form. IDs with a fixed word, such as `user17`, are equal once their numbers are gone.
 _WORD = r"""(?x)
-    (?! \d+ \D+ \d | (?i: [\da-f]+ $ ) )
-    \d* (?= (?: [A-Za-z][a-z]{3,13} | [A-Z]{7,14} ) \d* $ ) (?i: (?= .* [aeiou] )
-        ( (?: [b-df-hj-np-tv-xz]{0,3}+ [aeiouy]{1,3}+ )++ [b-df-hj-np-tv-xz]{0,2}+ ) ) \d*
+    (?! \d+ \D+ \d | (?i: [\da-f]+ $ ) )                         # no digits at both ends, and not hexadecimal
+    \d* (?= (?: [A-Za-z][a-z]{3,13} | [A-Z]{7,14} ) \d* $ )      # in one case; a short code in capitals is no word
+    (?i: (?= .* [aeiou] ) (?! .* (?: q(?!u) | [jvxz][b-df-hj-np-tv-xz] ) )
+        ( (?: [b-df-hj-np-tv-xz]{0,3}+ [aeiouy]{1,3}+ )++ [b-df-hj-np-tv-xz]{0,2}+ )     # syllables
+    ) \d*
     """
 
 
