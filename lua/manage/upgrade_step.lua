@@ -45,6 +45,7 @@ local STAGES = {
   finish_11 = { schema = 1011, run = From11.begin },
   begin_12 = { schema = 11, run = From11.begin },
   keys_of_11 = { schema = 1112, run = From11.convert_keys },
+  batches_of_11 = { schema = 1112, run = From11.convert_batches },
   finish = { schema = 1112, run = finish },
 }
 

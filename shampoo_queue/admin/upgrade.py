@@ -26,6 +26,7 @@ _STAGES = {
     "finish_11": "",
     "begin_12": "",
     "keys_of_11": "keys checked",
+    "batches_of_11": "batches checked",
 }
 
 

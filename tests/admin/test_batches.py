@@ -3,7 +3,7 @@
 import pytest
 
 from shampoo_queue import Client, admin
-from shampoo_queue.contract.errors import JobNotFound
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.operations.batches import cancel_some, open_for_job, read_results
 from tests.admin.helpers import codes
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses, uncounted
@@ -123,10 +123,12 @@ def test_repair_restores_what_links_a_batch_to_its_filler_duplicates_and_results
     assert codes(admin.doctor(queue.shampoo)) == set()
     queue.command("DEL", queue.key("dependents", filler), queue.key("dependents", holder))
     queue.command("DEL", queue.key("batch_jobs", batch_id, "results"))
+    queue.command("HDEL", queue.key("batch", batch_id), "from_job", "gap")
     queue.command("HSET", queue.key("batch_fill", "gone"), "id", "")
     queue.command("ZADD", queue.key("batch_named", "gone"), 1, "id")
     assert codes(admin.doctor(queue.shampoo, repair=True)) == {"index_missing", "index_stale"}
-    assert len(client.execute(read_results(client.caller, batch_id))[0]) == 1
+    assert len(client.batch_results(batch_id, partial=True).results) == 1
+    assert client.batch(batch_id).from_job == filler
     assert queue.problems() == []
 
 
@@ -136,3 +138,22 @@ def test_repair_counts_the_result_of_a_lost_job_as_gone(queue: Queue, client: Cl
     assert codes(admin.doctor(queue.shampoo, repair=True)) == {"index_stale"}
     with pytest.raises(JobNotFound):
         client.execute(read_results(client.caller, batch_id))
+
+
+@pytest.mark.parametrize("damage", ["uncounted", "forgotten"])
+def test_repair_finds_that_only_some_jobs_have_a_result(queue: Queue, client: Client, damage: str) -> None:
+    batch_id, _ = fill(client, 2)
+    client.complete(client.job_claim(), result=1)
+    if damage == "uncounted":
+        with uncounted(queue, batch_id):
+            finish(client, "completed")
+    else:
+        finish(client, "completed")
+        queue.command("HDEL", queue.key("batch", batch_id), "gap")
+    before = queue.contents()
+    assert admin.doctor(queue.shampoo)
+    assert queue.contents() == before
+    admin.doctor(queue.shampoo, repair=True)
+    assert admin.doctor(queue.shampoo) == []
+    with pytest.raises(InvalidArgument, match="only some jobs"):
+        client.batch_results(batch_id)

@@ -36,7 +36,7 @@ def downgrade(queue: Queue) -> None:
         elif family == "batch_jobs" and parts.endswith(":results"):
             queue.command("DEL", key)
         elif family == "batch":
-            queue.command("HDEL", key, "deleted_results", "last_position")
+            queue.command("HDEL", key, "deleted_results", "last_position", "gap", "result_kinds")
     for member in queue.command("ZRANGE", queue.key("rechecks"), 0, -1):
         if member.startswith(b"queue "):
             at = int(queue.command("ZSCORE", queue.key("rechecks"), member))
@@ -148,7 +148,7 @@ def test_results_are_listed_and_deleted_ones_are_missed(queue: Queue, client: Cl
     set_retention(queue, keep_jobs=10)
     whole = complete(["3", None, "4"])
     upgrade(queue)
-    rows, _cursor = client.execute(read_results(client.caller, whole))
+    rows, _cursor = client.execute(read_results(client.caller, whole, partial=True))
     assert [row[2] for row in rows] == ["3", "4"]
     with pytest.raises(JobNotFound, match="deleted 1 of the results"):
         client.execute(read_results(client.caller, damaged))

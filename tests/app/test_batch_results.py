@@ -1,13 +1,15 @@
 """`Batch.results` and `Batch.aresults`."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import date
 from decimal import Decimal
 
 import pytest
 
-from shampoo_queue import App, Fail, JobOutcome
-from shampoo_queue.contract.errors import JobNotFound, ResultNotStored
+from shampoo_queue import App, Batch, Fail, JobOutcome, current_job
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, ResultNotStored
 from shampoo_queue.operations.batches import read_results
 from shampoo_queue.worker.inline import InlineWorker
 from tests.support.queue import Queue
@@ -41,9 +43,9 @@ def test_results_have_their_types_and_leave_out_jobs_without_one(app: App, inlin
         price.options(batch=batch).enqueue_many([("1.10",), ("bad",), ("",)])
         notify.options(batch=batch).enqueue()
         day.options(batch=batch).enqueue()
-    assert list(batch.results()) == []
+    assert list(batch.results(partial=True)) == []
     batch.wait()
-    assert list(app.batch_handle(batch.batch_id).results()) == [Decimal("1.10"), None, date(2027, 1, 8)]
+    assert list(app.batch_handle(batch.batch_id).results(partial=True)) == [Decimal("1.10"), None, date(2027, 1, 8)]
 
 
 def test_result_that_was_not_stored_raises(app: App, inline: InlineWorker) -> None:
@@ -78,8 +80,50 @@ def test_page_of_large_results_is_short(connected: App) -> None:
 def test_only_a_deleted_job_with_a_result_raises(connected: App, queue: Queue) -> None:
     batch = connected.batch_handle(complete_in_reverse(connected, ["1", "2", None]))
     set_retention(queue, keep_jobs=2)
-    assert (prune_jobs(queue), list(batch.results())) == (1, [1, 2])
+    assert (prune_jobs(queue), list(batch.results(partial=True))) == (1, [1, 2])
     set_retention(queue, keep_jobs=1)
     prune_jobs(queue)
     with pytest.raises(JobNotFound, match="retention has deleted 1 of the results"):
-        next(batch.results())
+        next(batch.results(partial=True))
+
+
+def test_results_that_are_not_whole_need_partial(connected: App) -> None:
+    batch = connected.batch_handle(complete_in_reverse(connected, ["1", None, "3"]))
+
+    async def read(*, partial: bool) -> list[int]:
+        return [result async for result in batch.aresults(partial=partial)]
+
+    for refused in (lambda: list(batch.results()), lambda: asyncio.run(read(partial=False))):
+        with pytest.raises(InvalidArgument, match="only some jobs of one kind have a result"):
+            refused()
+    assert list(batch.results(partial=True)) == asyncio.run(read(partial=True)) == [1, 3]
+
+
+@pytest.mark.parametrize("form", ["plain", "caught in a step", "try_step", "thread", "client", "async"])
+def test_refusal_fails_a_job_without_a_retry(connected: App, form: str) -> None:
+    def count(batch: Batch) -> int:
+        with suppress(*[Exception] * (form == "caught in a step")):
+            return len(list(batch.results()))
+        return 0
+
+    @connected.job(backoff=[0])
+    def total(batch_id: str) -> None:
+        job, batch = current_job(), connected.batch_handle(batch_id)
+        if form == "plain":
+            count(batch)
+        elif form == "thread":
+            with ThreadPoolExecutor(1) as threads:
+                threads.submit(count, batch).result()
+        elif form == "client":
+            job.client.batch_results(batch_id)
+        else:
+            job.try_step("count", count, batch)
+
+    @connected.job(backoff=[0])
+    async def atotal(batch_id: str) -> None:
+        await anext(connected.batch_handle(batch_id).aresults())
+
+    handle = (atotal if form == "async" else total).enqueue(connected.batch("b").batch_id)
+    connected.run(burst=True)
+    job = handle.info()
+    assert (job.status, job.attempts, job.steps, "still open" in str(job.reason)) == ("failed", 1, [], True)

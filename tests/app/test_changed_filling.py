@@ -15,6 +15,8 @@ from tests.app.filling import Pipeline, fail_first_run, list_statuses
 from tests.support.queue import Queue
 from tests.support.retention import prune_jobs, set_retention
 
+pytestmark = pytest.mark.second_run
+
 
 def check_refused(handle: Any, *phrases: str, attempts: int = 2) -> None:
     job = handle.info()
@@ -125,7 +127,24 @@ def test_later_runs_may_add_jobs_reorder_them_and_stop_early(app: App, inline: I
     assert (sorted(jobs.pages), list_statuses(app)) == ([1, 1, 2, 3], ["completed"])
 
 
-def test_jobs_from_the_threads_of_a_finished_step_need_not_be_named_again(app: App, inline: InlineWorker) -> None:
+def test_error_counts_the_jobs_that_were_left_out_and_ends_with_the_last_resort(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+    plans = [[1, 2, 3, 4], [1, 5]]
+
+    @app.job
+    def split() -> None:
+        with app.batch("document") as batch:
+            jobs.page.options(batch=batch).enqueue_many((number,) for number in plans.pop(0))
+            fail_first_run()
+
+    handle = split.enqueue()
+    inline.drain()
+    check_refused(handle, 'did not name 3 jobs (such as one of the kind "page")')
+    assert str(handle.info().reason).endswith("--from-start, which repeats every step, and all the jobs of its batches")
+
+
+def test_run_that_skips_a_step_whose_threads_have_added_jobs_fails(app: App, inline: InlineWorker) -> None:
+    """A thread without the job's context cannot tell that it is inside a step, so its enqueue is not refused."""
     jobs = Pipeline(app)
 
     @app.job
@@ -134,9 +153,9 @@ def test_jobs_from_the_threads_of_a_finished_step_need_not_be_named_again(app: A
             current_job().step("add", lambda: len(list(threads.map(jobs.page.options(batch=batch).enqueue, [1, 2]))))
             fail_first_run()
 
-    split.enqueue().result()
+    handle = split.enqueue()
     inline.drain()
-    assert (sorted(jobs.pages), list_statuses(app)) == ([1, 2], ["completed"])
+    check_refused(handle, "did not name 2 jobs")
 
 
 def test_block_in_a_finished_step_need_not_be_repeated(app: App, inline: InlineWorker) -> None:
@@ -217,7 +236,8 @@ def test_closed_batch_refuses_a_new_job_from_its_block(connected: App, late: str
 
     handle = split.enqueue()
     connected.run(burst=True)
-    check_refused(handle, "document", "closed it without this job", "in a step")
+    size = {"one": "2 jobs", "many": "3 jobs", "follow-up": "1 job"}[late]
+    check_refused(handle, "document", f'with {size}, and without this one of the kind "page"', "in a step")
     assert (set(jobs.pages), list_statuses(connected)) == ({0, 1}, ["completed"])
 
 
@@ -278,7 +298,7 @@ def try_twice(function: Callable[[], object]) -> None:
         function()
 
 
-@pytest.mark.parametrize("form", ["block", "handle", "step around", "step inside"])
+@pytest.mark.parametrize("form", ["block", "handle", "step around"])
 @pytest.mark.parametrize("second", [[1, 1, 2], [1, 2]])
 def test_second_try_in_one_run_names_the_same_jobs(
     app: App, inline: InlineWorker, form: str, second: list[int]
@@ -302,15 +322,12 @@ def test_second_try_in_one_run_names_the_same_jobs(
         elif form == "handle":
             batch = app.batch("document")
             try_twice(lambda: fill(batch))
-        elif form == "step around":
-            try_twice(lambda: current_job().step("fill", fill))
         else:
-            with app.batch("document") as batch:
-                try_twice(lambda: current_job().step("add", add, batch))
+            try_twice(lambda: current_job().step("fill", fill))
 
     handle = split.enqueue()
     inline.drain()
-    if second == [1, 2] and form != "step inside":
+    if second == [1, 2]:
         check_refused(handle, "earlier run", attempts=1)
     else:
         assert (handle.info().attempts, sorted(jobs.pages), list_statuses(app)) == (1, [1, 1, 2], ["completed"])

@@ -1,15 +1,17 @@
-"""A create that only repeats an earlier one needs no room in Redis."""
+"""On a full Redis, a job may repeat its creates, and fill its batch for a while."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
 from shampoo_queue import App, current_job
-from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.contract.errors import JobNotFound, QuotaExceeded, Unavailable
 from tests.app.filling import Pipeline
+from tests.engine.batches.helpers import fan_out, fill, start_filler
 from tests.support.queue import Engine, Queue
+from tests.support.retention import prune_jobs, set_retention
 from tests.support.servers import Server, valkey
 
 
@@ -21,11 +23,11 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
 
 
 @contextmanager
-def no_room(queue: Queue) -> Iterator[None]:
-    """Leave Redis just over its limit, where jobs can still finish."""
-    queue.command("SETRANGE", "other data", 40_000_000, "x")
+def no_room(queue: Queue, share: float = 1.09) -> Iterator[None]:
+    """Have Redis use this share of its `maxmemory`. By default, jobs can still finish, but not fill their batches."""
+    queue.command("SETRANGE", "other data", 100_000_000, "x")
     used = queue.command("EVAL", "return redis.call('INFO', 'memory'):match('used_memory:(%d+)')", 0)
-    queue.command("CONFIG", "SET", "maxmemory", int(int(used) * 0.95))
+    queue.command("CONFIG", "SET", "maxmemory", int(int(used) / share))
     try:
         yield
     finally:
@@ -78,3 +80,65 @@ def test_only_repeats_are_served(connected: App, queue: Queue) -> None:
             with pytest.raises(Unavailable, match="out of memory"):
                 client.call(tool, arguments)
         assert queue.contents() == before
+
+
+def test_job_that_has_begun_fills_its_batch_and_finishes(connected: App, queue: Queue) -> None:
+    @connected.job
+    def page(number: int) -> int:
+        return current_job().step("read", int, number)
+
+    @connected.job(max_attempts=1)
+    def total() -> int:
+        current_job().receive("go")
+        with connected.batch("pages") as batch:
+            page.options(batch=batch).enqueue_many([(1,), (2,)])
+            page.options(batch=batch).enqueue(3)
+        current_job().wait(batch)
+        return sum(map(int, batch.results()))
+
+    handle = total.enqueue()
+    handle.send("go", True)
+    with connected.batch("of no job") as plain, no_room(queue, 1.055):
+        with pytest.raises(Unavailable, match="out of memory"):
+            page.options(batch=plain).enqueue(4)
+        connected.run(burst=True)
+    assert handle.result(timeout=0) == 6
+
+
+@pytest.mark.parametrize(("share", "admitted"), [(1.04, {"child", "other"}), (1.19, {"child"}), (1.21, set())])
+def test_jobs_of_a_fillers_batch_begin_for_longer(queue: Queue, share: float, admitted: set[str]) -> None:
+    client = queue.principal("c", "p", conductor=True)
+    fan_out(client, start_filler(client), 1, kind="child")
+    fill(client, 1, kind="other")
+    begun = set()
+    with no_room(queue, share):
+        for claim in client.claim_many(2):
+            with suppress(QuotaExceeded):
+                client.call("job_save", {"job_id": claim.job_id, "fence": claim.fence, "name": "a", "value": 1})
+                begun.add(claim.kind)
+    assert begun == admitted
+
+
+@pytest.mark.parametrize("end", ["runs", "failed", "cancelled", "exhausted"])
+def test_job_that_has_failed_holds_its_results_only_while_redis_has_room(queue: Queue, end: str) -> None:
+    client = queue.principal("c", "p", conductor=True)
+    set_retention(queue, keep_jobs=0)
+    claim = start_filler(client, max_attempts=1)
+    batch_id = fan_out(client, claim, 1)
+    client.complete(client.job_claim(kind="k"), result=1)
+    if end == "failed":
+        client.fail(claim)
+    elif end == "exhausted":
+        client.job_release(job_id=claim.job_id)
+    elif end == "cancelled":
+        client.defer(claim, delay_seconds=60)
+        client.cancel(claim.job_id)
+
+    def is_kept(share: float) -> bool:
+        with no_room(queue, share), suppress(JobNotFound):
+            queue.command("HSET", queue.key("profile"), "batches_due", "0")
+            prune_jobs(queue)
+            return bool(client.batch_results(batch_id).results)
+        return False
+
+    assert (is_kept(0.88), is_kept(0.92)) == (True, end == "runs")

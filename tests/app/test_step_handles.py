@@ -127,7 +127,7 @@ def test_try_step_goes_on_after_a_failed_batch(shop: Shop) -> None:
         batch = job.step("split", shop.split)
         with pytest.raises(StepFailed) as failure:
             job.try_step("wait", job.wait, batch)
-        return [failure.value.type, job.step("read", lambda: len(list(batch.results())))]
+        return [failure.value.type, job.step("read", lambda: len(list(batch.results(partial=True))))]
 
     shop.is_broken = True
     with shop.app.testing(interrupt=True):

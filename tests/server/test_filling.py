@@ -97,8 +97,61 @@ def test_close_cancels_the_batch_and_its_job_if_the_latest_claim_has_left_out_a_
     assert (batch.status, batch.cancelled, client.job(follow_up).status) == ("failed", True, "failed")
     job = client.job(executor.job_id)
     assert (job.status, job.reason) == ("failed", batch.reason)
-    assert "earlier run" in batch.reason and "--from-start" in batch.reason
+    assert 'did not name 1 job (of the kind "page") that an earlier run had named' in batch.reason
     assert client.batch_close(batch_id).model_dump() == batch.model_dump()
+
+
+def test_reason_names_no_kind_of_another_project(executor: Executor) -> None:
+    batch_id = executor.open()
+    options = {"fill": f"{batch_id} {executor.claim['fence']} {'0' * 32}.1 1 required"}
+    executor.client.create_many([{"kind": "secret", "project": "other", **options}])
+    executor.crash()
+    assert "did not name 1 job that" in executor.client.batch_close(executor.open()).reason
+
+
+def test_late_job_is_named_by_its_kind(executor: Executor) -> None:
+    batch_id = executor.client.batch_close(executor.fill("a", "b")).batch_id
+    with pytest.raises(BatchClosed, match='with 2 jobs, and without this one of the kind "ü, 100% filled": '):
+        executor.enqueue(batch_id=batch_id, kind="ü, 100% filled")
+
+
+@pytest.mark.second_run
+def test_lost_claim_cannot_close_the_batch_of_its_successor(executor: Executor, queue: Queue) -> None:
+    client, stale = executor.client, executor.claim
+    batch_id = executor.fill("a", "b")
+    executor.crash()
+    executor.fill("a")
+    before = queue.contents()
+    for closer in (client, queue.shampoo.ops):
+        with pytest.raises(LeaseExpired):
+            closer.batch_close(batch_id, **stale)
+        with pytest.raises(InvalidArgument, match="needs the fence"):
+            closer.batch_close(batch_id, from_job=executor.job_id)
+        with pytest.raises(InvalidArgument, match="needs from_job"):
+            closer.batch_close(batch_id, fence=stale["fence"])
+        with pytest.raises(JobNotFound, match="from_job is missing"):
+            closer.batch_close(batch_id, from_job=MISSING, fence=1)
+    assert queue.contents() == before
+    executor.fill("b")
+    assert queue.shampoo.ops.batch_close(batch_id, **executor.claim).status == "running"
+
+
+def test_close_that_is_resent_after_its_claim_has_ended_is_replayed(executor: Executor) -> None:
+    arguments = {"batch_id": executor.fill("a"), **executor.claim}
+    executor.client.call("batch_close", arguments, request_id="close")
+    executor.crash()
+    resent = executor.client.call("batch_close", arguments, request_id="close")
+    assert (resent["status"], resent.meta.replayed) == ("running", True)
+
+
+def test_null_is_a_result(executor: Executor) -> None:
+    client = executor.client
+    batch_id = client.batch_close(executor.fill("a", "b")).batch_id
+    first, second = client.claim_many(2, kind="page")
+    client.call("job_finish", {"job_id": first.job_id, "outcome": "released", "result": None})
+    for claim, result in [(client.job_claim(kind="page"), None), (second, "b")]:
+        client.call("job_finish", {"job_id": claim.job_id, "outcome": "completed", "result": result})
+    assert [each.result for each in client.batch_results(batch_id).results] == ["null", '"b"']
 
 
 def test_claim_that_does_not_open_the_batch_again_need_not_repeat_its_jobs(executor: Executor) -> None:
@@ -188,8 +241,8 @@ def test_results_come_in_pages_in_the_order_of_creation(executor: Executor, queu
     client.job_complete(job_id=third.job_id, outcome="completed", result_ref="s3://c")
     client.complete(second)
     client.call("job_finish", {"job_id": first.job_id, "outcome": "completed", "result": "é"})
-    page = client.call("batch_results", {"batch_id": batch_id, "limit": 2})
-    last = client.batch_results(batch_id, cursor=page["cursor"])
+    page = client.call("batch_results", {"batch_id": batch_id, "limit": 2, "partial": True})
+    last = client.batch_results(batch_id, cursor=page["cursor"], partial=True)
     assert [(each["job_id"], each["result"], each["result_ref"]) for each in page["results"]] == [
         (first.job_id, '"é"', None),
         (third.job_id, None, "s3://c"),

@@ -60,7 +60,7 @@ end
 
 -- Returns the batch if it takes jobs, or nil and an error. It does while it is open, or while one of its jobs runs.
 -- Its filler may add jobs only until it has closed it. `filler` is the ID of the job that calls, if known.
-function BatchAdmission.find(ctx, batch_id, filler)
+function BatchAdmission.find(ctx, batch_id, kind, filler)
   local known = ctx.batches and ctx.batches[batch_id]
   if known and known.takes_jobs and not filler then
     return known
@@ -75,7 +75,7 @@ function BatchAdmission.find(ctx, batch_id, filler)
   end
   if filler and filler == batch.filler and not batch.cancelled then
     if Filling.has_all_jobs(batch) then
-      return nil, 'BATCH_CLOSED filled'
+      return nil, Filling.refuse_late(batch, kind)
     end
     return batch
   end

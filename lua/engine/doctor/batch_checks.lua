@@ -5,6 +5,8 @@ local Batches = require('engine.store.batches')
 local Dependencies = require('engine.store.dependencies')
 local Events = require('lib.events')
 local Findings = require('engine.doctor.findings')
+local Records = require('engine.store.records')
+local ResultGaps = require('engine.store.result_gaps')
 local Results = require('engine.store.results')
 local Stopping = require('engine.store.stopping')
 local int = require('lib.codec').int
@@ -74,6 +76,9 @@ function BatchChecks.batch(ctx, batch_id)
   check_listings(ctx, batch)
   if batch.filler then
     check_parent(ctx, batch.id, batch.filler)
+    if batch.from_job ~= batch.filler then
+      report(ctx, 'index_missing', batch.key, 'does not name the job that fills it', 'HSET', 'from_job', batch.filler)
+    end
   end
 end
 
@@ -141,6 +146,10 @@ local function check_awaited(ctx, batch_id, key, job_id)
   if call('EXISTS', ctx.prefix .. 'batch:' .. batch_id) == 0 then
     return expect(ctx, ZSET, key, job_id, false)
   end
+  local batch = Batches.get(ctx, batch_id)
+  if batch and not batch.gap then
+    report(ctx, 'index_missing', batch.key, 'has skipped a duplicate, but has no gap', 'HSET', 'gap', 'duplicate')
+  end
   if tonumber(call('ZSCORE', key, job_id)) == Batches.AWAITED.pending then
     check_parent(ctx, batch_id, job_id)
   end
@@ -190,6 +199,18 @@ function BatchChecks.counted_job(ctx, batch_id, set, job_id)
   report(ctx, 'index_stale', key, "job '" .. job_id .. "' is " .. actual, 'ZREM', job_id)
 end
 
+-- Checks that a batch has noted whether one of its completed jobs has a result.
+local function check_noted(ctx, batch, job, has_result)
+  if ResultGaps.has_noted(batch, job.kind, has_result) then
+    return
+  end
+  local message = "has not noted whether job '" .. job.id .. "' has a result"
+  report(ctx, 'index_missing', batch.key, message, 'HSET', 'result_kinds', batch.result_kinds or '\n')
+  if ctx.repair then
+    ResultGaps.note_completed(batch, job.kind, has_result)
+  end
+end
+
 -- Checks that a job is in one of its batch's sets, unless it has completed without a result.
 function BatchChecks.member(ctx, batch_id, job_id)
   local batch = Batches.get(ctx, batch_id)
@@ -208,7 +229,11 @@ function BatchChecks.member(ctx, batch_id, job_id)
   local created = tonumber(call('ZSCORE', ctx.prefix .. 'jobs', job_id)) or batch.last_event
   local set = BatchCounts.classify(ctx, job_id, created)
   if set == 'completed' then
-    set = Results.exists(ctx, job_id) and 'results'
+    local job, has_result = Records.read(ctx, job_id), Results.exists(ctx, job_id)
+    if job then
+      check_noted(ctx, batch, job, has_result)
+    end
+    set = has_result and 'results'
   end
   if set then
     expect(ctx, ZSET, Batches.jobs_key(ctx, batch, set), job_id, created)

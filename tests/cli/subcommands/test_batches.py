@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client
+from shampoo_queue import Client, JobOutcome
 from shampoo_queue.cli import lines
 from shampoo_queue.contract import limit
 from shampoo_queue.operations.batches import cancel_some, format_rate
@@ -305,3 +305,30 @@ def test_cancel_says_how_many_jobs_are_still_stopping(anywhere: Cli, client: Cli
     result = anywhere.run("batch", "cancel", batch_id)
     assert "2 jobs still stopping" in result.err
     assert counts(client, batch_id) == ("running", 2, 0, 148)
+
+
+def test_results_prints_every_page_as_lines_of_json(anywhere: Cli, client: Client) -> None:
+    batch_id, _ = fill(client, 104)
+    *claims, last, reference, null = client.claim_many(104)
+    client.finish_many([JobOutcome(claim, "completed", result_json=f"[\n{n}]") for n, claim in enumerate(claims)])
+    client.job_complete(job_id=reference.job_id, outcome="completed", result_ref="s3://a")
+    finish_job = ["call", "job_finish", "--as", "c", "--outcome", "completed", "--job-id"]
+    anywhere.done(*finish_job, null.job_id, "--result", "null")
+    expected = [*(f"[{number}]" for number in range(101)), '"s3://a"', "null"]
+
+    refused = anywhere.run("batch", "results", batch_id)
+    assert (refused.status, refused.out, "has not ended" in refused.err) == (2, b"", True)
+    assert anywhere.run("batch", "results", batch_id, "--partial").out.decode().splitlines() == expected
+    client.complete(last, result=[101])
+    assert anywhere.run("batch", "results", batch_id).out.decode().splitlines() == [
+        *expected[:101],
+        "[101]",
+        *expected[101:],
+    ]
+
+
+def test_job_that_is_finished_without_the_option_has_no_result(cli: Cli, client: Client) -> None:
+    batch_id, _ = fill(client, 1)
+    cli.done("call", "job_finish", "--as", "c", "--outcome", "completed", "--job-id", client.job_claim().job_id)
+    result = cli.run("batch", "results", batch_id)
+    assert (result.status, result.out) == (0, b"")

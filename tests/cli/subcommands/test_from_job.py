@@ -1,5 +1,6 @@
 """Under `shampoo work --exec`, the commands that create jobs and batches act for the claimed job."""
 
+import json
 import shlex
 import sys
 from collections.abc import Iterator
@@ -157,3 +158,13 @@ def test_command_that_fails_after_its_batch_repeats_no_job(cli: Cli, tmp_path: P
         cli.process(*work)
     assert (client.job(job_id).status, client.job(job_id).attempts) == ("completed", 2)
     assert [(batch.project, batch.total) for batch in client.batches().batches] == [("p", 2)]
+
+
+@pytest.mark.parametrize("close", ["batch close", "call batch_close --batch-id"])
+def test_close_of_a_lost_command_changes_nothing(command: Command, close: str) -> None:
+    batch_id = json.loads(command.run("call batch_create --name pages").out)["batch_id"]
+    stale = str(command.client.job(command.job_id).fence)
+    command.crash()
+    refused = command.run(f"{close} {batch_id}", SHAMPOO_JOB_FENCE=stale)
+    assert (refused.status, "lease" in refused.err, command.client.batch(batch_id).status) == (1, True, "open")
+    assert (command.run(f"{close} {batch_id}").status, command.client.batch(batch_id).status) == (0, "completed")
