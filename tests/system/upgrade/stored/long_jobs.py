@@ -95,7 +95,7 @@ async def contract() -> list[Any]:
     for number in range(await job.aload("page", 0), 2):
         await job.astep(f"page {number}", read_page, number)
         await job.asave("page", number + 1)
-    signatures = await asyncio.gather(job.areceive("legal"), job.areceive("finance"))
+    signatures = list(await asyncio.gather(job.areceive("legal"), job.areceive("finance")))
     if signatures == [True, False]:
         await job.astep("page 0", read_page, 0)
     return signatures
