@@ -409,6 +409,23 @@ def page_of_results(profile: Profile) -> Case:
     return Case({"batch_id": batch_id}, shows=[job_ids[0], "text"])
 
 
+def results_to_print(profile: Profile) -> Case:
+    return Case(completed_batch(profile).arguments, shows=["text"])
+
+
+def page_of_partial_results(profile: Profile) -> Case:
+    batch_id, job_ids = _load_batch(profile)
+    profile.finish(len(job_ids) // 2, kind=KIND)
+    return Case({"batch_id": batch_id, "partial": True}, shows=[job_ids[0], "text"])
+
+
+def job_with_batches(profile: Profile) -> Case:
+    claim = _claim(profile, project=profile.project)
+    for number in range(max(1, profile.size // 40)):
+        batch = profile.client.batch_create(f"part {number}", from_job=claim.job_id, fence=claim.fence)
+    return Case({"job_id": claim.job_id}, shows=[batch.batch_id])
+
+
 def _fill_own_batch(profile: Profile) -> tuple[dict[str, Any], str]:
     """Return a claim as the tools take it, and the ID of the open batch that it has filled."""
     client = profile.client
@@ -433,7 +450,13 @@ def job_for_own_batch(profile: Profile) -> Case:
 
 
 def own_batch_to_close(profile: Profile) -> Case:
-    return Case({"batch_id": _fill_own_batch(profile)[1]}, shows=["running"])
+    claim, batch_id = _fill_own_batch(profile)
+    return Case({"batch_id": batch_id, **claim}, shows=["running"])
+
+
+def own_batch_to_show(profile: Profile) -> Case:
+    claim, batch_id = _fill_own_batch(profile)
+    return Case({"batch_id": batch_id}, shows=[claim["from_job"]])
 
 
 def batch_to_retry(profile: Profile) -> Case:

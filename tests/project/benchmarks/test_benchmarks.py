@@ -41,6 +41,7 @@ def run(benchmark: str, queue: str) -> None:
         ("scale", "shampoo", "node 3, µs per job"),
         ("http", "shampoo", "ratio"),
         ("resume", "shampoo", "server CPU µs"),
+        ("pipelines", "shampoo", "pipelines finished"),
         ("workflows", "shampoo", "child µs"),
         ("typed", "shampoo", "ratio"),
         ("startup", "shampoo", "million instructions"),
