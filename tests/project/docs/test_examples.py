@@ -4,7 +4,6 @@ import asyncio
 import json
 import logging
 import re
-import runpy
 import shlex
 import subprocess
 import sys
@@ -223,31 +222,6 @@ def test_defaults_and_request_id_examples(monkeypatch: pytest.MonkeyPatch) -> No
     with orders.app.testing():
         orders.request_id.set("req-7")
         assert orders.confirm.enqueue().result() == "req-7"
-
-
-def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("REDIS_URL", "redis://unused.invalid")
-    jobs, website = (find_block("docs/how-to/flask.md", "python", title=name) for name in ("jobs.py", "website.py"))
-    app = import_example("jobs", jobs, monkeypatch).app
-    Path("website.py").write_text(website)
-    create_app = runpy.run_path("website.py")["create_app"]
-    with app.testing():
-        for greeting in ("Hi", "Welcome"):
-            response = create_app({"GREETING": greeting}).test_client().post("/greet/Ada")
-            assert app.handle(response.json["job_id"]).result() == f"{greeting}, Ada"
-
-
-@pytest.mark.integration
-@pytest.mark.parametrize("decorator", ["@app.job", "@app.job(runs_in='process')"])
-def test_flask_worker_calls_the_factory(decorator: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    url = "embedded://./flask-data"
-    monkeypatch.setenv("REDIS_URL", url)
-    for name in ("jobs.py", "website.py", "worker.py"):
-        Path(name).write_text(find_block("docs/how-to/flask.md", "python", title=name).replace("@app.job", decorator))
-    with Shampoo.connect(url) as queue:
-        job_id = queue.client().enqueue(kind="greet", payload={"name": "Ada"}).job_id
-        subprocess.run([sys.executable, "-m", "shampoo_queue.cli", "work", "worker:app", "--burst"], check=True)
-        assert queue.ops.job(job_id).result == '"Hello, Ada"'
 
 
 @pytest.mark.parametrize("guide", ["inside-a-job", "schedules", "workers"])

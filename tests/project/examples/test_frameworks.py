@@ -1,14 +1,19 @@
 """The FastAPI and Flask examples."""
 
 import runpy
+import shutil
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 from fastapi.testclient import TestClient
 
+from examples.flask_factory import jobs, website
 from scripts.generate import ROOT
+from shampoo_queue import Shampoo
 
 
 def test_fastapi_stores_a_document_with_its_job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -49,3 +54,23 @@ def test_flask_enqueues_after_the_commit_and_runs_the_job_in_an_app_context(
     assert "From: hello@example.com\nTo: ada@example.com\n" in capsys.readouterr().out
     assert example["engine"].pool.checkedout() == 0
     example["engine"].dispose()
+
+
+def test_flask_jobs_run_in_the_newest_application() -> None:
+    with jobs.app.testing():
+        for greeting in ("Hi", "Welcome"):
+            response = website.create_app({"GREETING": greeting}).test_client().post("/greet/Ada")
+            assert jobs.greet.handle(response.get_json()["job_id"]).result() == f"{greeting}, Ada"
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("decorator", ["@app.job", "@app.job(runs_in='process')"])
+def test_flask_worker_calls_the_factory(decorator: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHAMPOO_URL", f"embedded://{tmp_path}/data")
+    module = shutil.copytree(ROOT / "examples" / "flask_factory", tmp_path / "shop") / "jobs.py"
+    module.write_text(module.read_text().replace("@app.job", decorator))
+    with Shampoo.connect() as queue:
+        job_id = queue.client().enqueue(kind="greet", payload={"name": "Ada"}).job_id
+        command = [sys.executable, "-m", "shampoo_queue.cli", "work", "shop.worker:app", "--burst"]
+        subprocess.run(command, cwd=tmp_path, check=True)
+        assert queue.ops.job(job_id).result == '"Hello, Ada"'

@@ -1,0 +1,1 @@
+"""Jobs for a Flask application factory. See ../README.md for the commands."""
