@@ -122,7 +122,6 @@ def test_worker_guide(queue: Queue, conductor: Client) -> None:
     assert queue.events(too_large)[-1] == "job.released"
 
 
-@pytest.mark.usefixtures("conductor")
 def test_http_guide(queue: Queue) -> None:
     page = "docs/how-to/http-and-mcp.md"
     for arguments in find_commands(page, "shampoo"):
