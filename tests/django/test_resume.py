@@ -29,6 +29,25 @@ def test_task_waits_for_a_message_with_its_only_attempt(site: Site, monkeypatch:
     assert (result.return_value, quotes) == ({"by": "ada"}, ["order"])
 
 
+@pytest.mark.second_run
+@pytest.mark.parametrize("is_in_step,status", [(False, "FAILED"), (True, "READY")])
+def test_task_may_wait_only_after_an_enqueue_in_a_step(
+    site: Site, monkeypatch: pytest.MonkeyPatch, is_in_step: bool, status: str
+) -> None:
+    def mail() -> None:
+        site.tasks.react.enqueue("mail")
+
+    def refund(order: str) -> None:
+        if order != "mail":
+            _ = current_job().step("mail", mail) if is_in_step else mail()
+            current_job().receive("approval")
+
+    monkeypatch.setattr("tests.worker.reactions.react", refund)
+    result = site.run(site.tasks.react, "order")
+    assert result.status == status
+    assert is_in_step or "follows an enqueue" in str(site.client.job(result.id).reason)
+
+
 def test_async_code_does_not_go_on_without_its_message(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     paid: list[object] = []
 
