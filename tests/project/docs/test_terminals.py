@@ -133,16 +133,25 @@ def test_readme_webhook() -> None:
 
 def test_batch_guide() -> None:
     page = "docs/how-to/batches.md"
-    for name in ("search.py", "reindex.py"):
-        Path(name).write_text(find_block(page, "python", title=name))
+    Path("search.py").write_text(find_block(page, "python", title="search.py"))
     load, follow_up, watch, retry, find_open = find_blocks(page, "sh")
     batch_id = json.loads(run(load))["batch_id"]
     before, after = (run(script.replace("BATCH_ID", batch_id)) for script in (follow_up + watch, retry))
     assert json.loads(before.splitlines()[-1])["status"] == "failed" and "The index is ready" not in before
     assert json.loads(after.splitlines()[-1])["status"] == "completed" and "The index is ready" in after
     assert json.loads(run(find_open))["count"] == 0
-    printed = run("python reindex.py")
-    assert find_printed(Path("reindex.py").read_text()) in printed and "The index is ready" in printed
+
+
+def test_pipeline_of_the_batch_guide() -> None:
+    page = "docs/how-to/batches.md"
+    program = find_block(page, "python", title="documents.py")
+    Path("documents.py").write_text(program)
+    work, enqueue = re.findall(r"`((?:shampoo|python) .*?)`", find_section(page, "Split, process and combine"))
+    with subprocess.Popen(work.split()) as worker:
+        try:
+            assert run(enqueue) == find_printed(program) == "[2, 4]\n"
+        finally:
+            worker.terminate()
 
 
 def test_resume_guide() -> None:
