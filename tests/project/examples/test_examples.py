@@ -19,13 +19,11 @@ from examples import count_primes, documents
 from shampoo_queue import Shampoo
 from shampoo_queue.cli.root import run
 from shampoo_queue.contract import JobInfo
-from tests.project.docs.pages import find_blocks
 from tests.support.programs import require
 from tests.support.servers import Server
 
 ROOT = Path(__file__).parents[3]
 README = ROOT / "examples" / "README.md"
-PIPELINE_GUIDE = "docs/how-to/pipelines.md"
 DOCUMENTS = [ROOT / "README.md", ROOT / "DECISIONS.md"]
 
 
@@ -67,10 +65,14 @@ def terminals(shampoo: Shampoo) -> Terminals:
     return Terminals(shampoo.url)
 
 
+def find_example(example: str) -> str:
+    """Return an example's section of the README."""
+    return README.read_text("utf-8").split(f"## [{example}]", 1)[1].split("\n## ", 1)[0]
+
+
 def commands(example: str) -> tuple[str, str]:
     """Return the two commands in an example's README section."""
-    section = README.read_text("utf-8").split(f"## [{example}]", 1)[1].split("\n## ", 1)[0]
-    (values,) = re.findall(r"```sh\n# terminal 1\n(.*)\n# terminal 2\n(.*)\n```", section)
+    (values,) = re.findall(r"```sh\n# terminal 1\n(.*)\n# terminal 2\n(.*)\n```", find_example(example))
     first, second = values
     return first, second
 
@@ -119,16 +121,11 @@ def test_count_primes_matches_a_sieve(shampoo: Shampoo, terminals: Terminals) ->
     assert values == [sum(n // count_primes.CHUNK_SIZE == chunk for n in expected) for chunk in range(2)]
 
 
-def test_pipeline_guide_quotes_the_example() -> None:
-    source = (ROOT / "examples" / "documents.py").read_text("utf-8")
-    quoted = "".join(find_blocks(PIPELINE_GUIDE, "python")).splitlines()
-    assert [line for line in quoted if line.strip() != "..." and line not in source] == []
-
-
 @pytest.mark.integration
-def test_pipeline_guide(tmp_path: Path) -> None:
-    start, commands = find_blocks(PIPELINE_GUIDE, "sh")
-    init, work = start.splitlines()
+def test_documents_of_a_new_tenant(tmp_path: Path) -> None:
+    section = find_example("documents.py")
+    init, work = re.findall(r"`(shampoo .*?)`", section)
+    (commands,) = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     with Server(require("redis-server"), tmp_path) as redis:  # the embedded server would grant each tenant by itself
         terminals = Terminals(redis.url)
         assert terminals.run(init)[0] == 0
