@@ -70,16 +70,11 @@ def describe_error(error: CallError) -> Outcome:
     if isinstance(error, ParentFailed):
         jobs = {error.parent_id: error.message.partition(f"{error.parent_id} ")[2]}
         return Outcome(f"Rejected: {error.base_message}.", jobs=jobs, is_refusal=True)
-    detail = describe_detail(error)
+    detail = error.message.removeprefix(error.base_message).lstrip(":; ")
     details = [detail] if detail else []
     if error.outcome_unknown:
         return Outcome(f"This may or may not have been done: {error.base_message}.", details, is_refusal=True)
     return Outcome(f"Rejected: {error.base_message}.", details, is_refusal=True)
-
-
-def describe_detail(error: CallError) -> str:
-    """Return what an error's message says after the fixed words of its class."""
-    return error.message.removeprefix(error.base_message).lstrip(":; ")
 
 
 def refuse_outdated(news: str, details: Iterable[str] = ()) -> Outcome:

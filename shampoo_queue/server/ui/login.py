@@ -15,7 +15,7 @@ from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import read_body
 from shampoo_queue.server.safe_logging import report_internal_error
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.server.ui.forms import Action, Form, describe_detail, submit
+from shampoo_queue.server.ui.forms import Action, Form, submit
 from shampoo_queue.server.ui.outcomes import Outcomes
 from shampoo_queue.server.ui.rendering import HEADERS, HOME_PATH, Page, check_address, read_address, redirect, render
 from shampoo_queue.server.ui.sessions import SESSION_SECONDS, Sessions, clear_cookie
@@ -62,6 +62,8 @@ class Login:
             token = form.get("token", "").strip(" \t\r\n")
             if "code" in form:
                 token = await self._redeem(request, form["code"])
+                if not token:
+                    return render(request, "sign_in.html", Denied(), is_link_used=True, **values)
             user = await self._auth.identify(token, request.state.address)
             await self._admit(request, user)
             await user.verify()
@@ -70,16 +72,15 @@ class Login:
             response = redirect(request, next_path)
             await self._sessions.start(request, response, user.token, user.identity.principal)
         except CallError as error:
-            reason = describe_detail(error) if isinstance(error, Denied) else error.message
-            return render(request, "sign_in.html", error, refusal=reason or error.message, **values)
+            return render(request, "sign_in.html", error, **values)
         return response
 
     async def _redeem(self, request: Request, code: str) -> str:
-        """Return a new token for the principal `default`, which lasts as long as a session. Raises `Denied`."""
+        """Return a new token for the principal `default`, which lasts as long as a session, or else nothing."""
         link = self._service.config.sign_in_link
         await self._service.admit_public(request, self._identify)
         if link is None or request.state.maybe_remote or not link.redeem(code):
-            raise Denied("this link has been used or has expired; restart shampoo serve for a new one, or use a token")
+            return ""
         queue = self._backend.get_queue(self._service.config.environment.profile)
         await queue.execute(queue.default_principal.set_up())
         issued = await queue.registry.issue_token(DEFAULT_NAME, scope="ops:write", expires_seconds=SESSION_SECONDS)

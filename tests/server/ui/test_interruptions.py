@@ -54,7 +54,7 @@ def test_expired_link_signs_nobody_in(queue: Queue, tmp_path: Path, monkeypatch:
     link = sign_in_link.SignInLink()
     with RunningServer(queue.engine.url, sign_in_link=link, environment=Environment(profile=queue.profile)) as server:
         report = run_driver(server.url, tmp_path, "refused", link=f"/ui/sign-in?code={link.code}")
-    assert report["error"].startswith("this link has been used or has expired") and report["cookies"] == []
+    assert report["error"].startswith("This link has been used or has expired") and report["cookies"] == []
     assert queue.shampoo.registry.tokens() == []
 
 
