@@ -4,6 +4,8 @@ The zones follow the JSON as white space: a compressed table, with a space or a 
 so programs that know nothing of zones read the same data as without it. An extra key would not do, because workers
 reject an unknown argument and a result need not be an object. Nor would the job's context, which is limited to 512
 bytes and does not reach the reader of a result.
+
+The zones take about 300 bytes of the size limit, and about 20 more for each further value.
 """
 
 import json
