@@ -69,7 +69,7 @@ SETTINGS = {
     for setting in (
         Setting("payload_max", "bytes", limit("payload"), limit("payload"), "largest payload accepted", bounded=True),
         Setting("max_jobs", "jobs", None, _MAX_COUNT, "unfinished jobs allowed per project"),
-        Setting("max_bytes", "bytes", None, _MAX_BYTES, "total payload size of unfinished jobs per project"),
+        Setting("max_bytes", "bytes", None, _MAX_BYTES, "payloads, errors and saved values of unfinished jobs"),
         Setting("keep_jobs_seconds", "seconds", limit("keep_jobs_seconds"), _MAX_SECONDS, "age of completed jobs"),
         Setting("keep_jobs", "jobs", limit("keep_jobs"), _MAX_COUNT, f"completed jobs to keep; {_MINIMUM}"),
         Setting("keep_jobs_bytes", "bytes", limit("keep_jobs_bytes"), _MAX_BYTES, "total size of completed jobs"),
