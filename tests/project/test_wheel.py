@@ -116,6 +116,8 @@ def test_tutorial(tmp_path: Path) -> None:
     tasks = find_block(TUTORIAL, "python", heading="Write a job")
     order = find_block(TUTORIAL, "python", title="order.py")
     fix = find_block(TUTORIAL, "python", heading="Fix it and retry")
+    refund = find_block(TUTORIAL, "python", heading="Wait for an approval")
+    approve = find_block(TUTORIAL, "sh", heading="Wait for an approval")
     test = find_block(TUTORIAL, "python", title="test_tasks.py")
     order_tea = find_block(TUTORIAL, "console", heading="Run it")
     order_coffee = find_block(TUTORIAL, "console", heading="Break it")
@@ -136,7 +138,7 @@ def test_tutorial(tmp_path: Path) -> None:
         await_starts(log, 1, environment)
         follow(order_tea, environment)
         follow(order_coffee, environment)
-        Path("tasks.py").write_text(re.sub("PRICES = .*\n", fix, tasks))
+        Path("tasks.py").write_text(re.sub("PRICES = .*\n", fix, tasks) + refund)
         await_starts(log, 2, environment)
         follow("$ python order.py coffee\n8", environment)
         with start_driver(link, tmp_path, "walk", link=link, clicks=clicks) as driver:
@@ -145,6 +147,8 @@ def test_tutorial(tmp_path: Path) -> None:
         overview, _kind, cause, _confirmation, _outcome = json.loads(out)["result"]
         assert "Kinds with failures" in overview and "return PRICES[item] * quantity" in cause
         wait_until(lambda: list_results() == ["8", "8", "6"], "the retried job has completed", 60)
+        subprocess.run(["/bin/sh", "-ec", approve], env=environment, check=True)
+        wait_until(lambda: list_results()[0] == "5", "the refund has completed", 60)
     follow(run_test, environment)
 
     with Server(require("redis-server"), tmp_path / "redis", "--appendonly", "yes") as redis:

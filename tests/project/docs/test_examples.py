@@ -55,15 +55,11 @@ def test_program_prints_the_documented_output(
 
 def test_tutorial(queue: Queue) -> None:
     page, cli = "docs/tutorial-tools.md", Cli(queue)
-    Path("hello.py").write_text(find_block(page, "python", title="hello.py"))
     placeholders: dict[str, str] = {}
     for step in "".join(find_blocks(page, "console")).split("$ shampoo ")[1:]:
         command, _, expected = step.partition("\n")
         arguments = [placeholders.get(word, word) for word in shlex.split(command)]
-        if arguments[0] == "work":
-            result = cli.process(*arguments)
-        else:
-            result = cli.run(*arguments, tty=True, env={"COLUMNS": "120"})
+        result = cli.run(*arguments, tty=True, env={"COLUMNS": "120"})
         output = plain(result.err + result.out.decode())
         pattern = re.escape("".join(expected.split())).replace("…", ".*")
         assert re.fullmatch(pattern, "".join(output.split())), f"{command}\n{output}"
@@ -73,16 +69,12 @@ def test_tutorial(queue: Queue) -> None:
     assert queue.events(placeholders["LANE"])[-1] == "lane.merged"
 
 
-def test_tutorial_programs_run_twice(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
+def test_tutorial_program_runs_twice(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
     page = "docs/tutorial-tools.md"
-    examples = [
-        (find_block(page, "python", heading=heading), find_block(page, "text", heading=heading))
-        for heading in ("A lane in Python", "Results as JSON")
-    ]
-    for program, output in examples * 2:
-        import_example("example", program, monkeypatch)
-        assert re.fullmatch(re.escape(output).replace("…", '[^"]+'), capfd.readouterr().out)
+    for _ in range(2):
+        import_example("example", find_block(page, "python"), monkeypatch)
+        assert capfd.readouterr().out == find_block(page, "text")
 
 
 @pytest.mark.parametrize(("language", "call"), [("console", "shampoo call {} "), ("python", ".{}(")])
@@ -264,3 +256,16 @@ def test_readme_job_resumes(monkeypatch: pytest.MonkeyPatch) -> None:
         example.refund.handle(job_id).send("approval", True)
         worker.drain()
     assert example.calls == ["quote", 70]
+
+
+def test_tutorial_refunds_the_price_that_it_quoted(monkeypatch: pytest.MonkeyPatch) -> None:
+    page = "docs/tutorial.md"
+    source = "\n".join(find_block(page, "python", heading=each) for each in ("Write a job", "Wait for an approval"))
+    tasks = import_example("tasks", source, monkeypatch)
+    with tasks.app.testing() as worker:
+        approved, declined = tasks.refund.enqueue_many([("cake",), ("cake",)])
+        worker.drain()
+        tasks.PRICES["cake"] = 50
+        approved.send("approval", True)
+        declined.send("approval", False)
+        assert (approved.result(), declined.result()) == (5, 0)
