@@ -236,8 +236,8 @@ def test_closed_batch_refuses_a_new_job_from_its_block(connected: App, late: str
 
     handle = split.enqueue()
     connected.run(burst=True)
-    size = {"one": "2 jobs", "many": "3 jobs", "follow-up": "1 job"}[late]
-    check_refused(handle, "document", f'with {size}, and without this one of the kind "page"', "in a step")
+    size = {"one": "2 other jobs", "many": "3 other jobs", "follow-up": "1 other job"}[late]
+    check_refused(handle, "document", f'closed it without this job of the kind "page", and with {size}:', "in a step")
     assert (set(jobs.pages), list_statuses(connected)) == ({0, 1}, ["completed"])
 
 

@@ -111,7 +111,7 @@ def test_reason_names_no_kind_of_another_project(executor: Executor) -> None:
 
 def test_late_job_is_named_by_its_kind(executor: Executor) -> None:
     batch_id = executor.client.batch_close(executor.fill("a", "b")).batch_id
-    with pytest.raises(BatchClosed, match='with 2 jobs, and without this one of the kind "ü, 100% filled": '):
+    with pytest.raises(BatchClosed, match='job of the kind "ü, 100% filled", and with 2 other jobs: '):
         executor.enqueue(batch_id=batch_id, kind="ü, 100% filled")
 
 

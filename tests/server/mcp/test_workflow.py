@@ -98,10 +98,16 @@ async def fan_out_twice(agent: Any) -> None:
         page = await agent("job_enqueue", kind="page", batch_id=batch_id, key="1", **claim)
         assert page["duplicate"] == is_repeat
         await agent("job_release", job_id=job_id)
+    assert (await agent("job_get", job_id=job_id))["batches"] == [
+        {"batch_id": batch_id, "name": "pages", "status": "open"}
+    ]
     await agent("job_claim", kind="page")
-    await agent("job_finish", job_id=page["job_id"], outcome="completed", result=[1])
+    await agent("job_finish", job_id=page["job_id"], outcome="completed", result=None)
+    await agent("batch_results", expect="invalid_argument", batch_id=batch_id)
+    assert len((await agent("batch_results", batch_id=batch_id, partial=True))["results"]) == 1
+    await agent("batch_close", expect="lease_expired", batch_id=batch_id, **claim)
     assert (await agent("batch_close", batch_id=batch_id))["status"] == "completed"
-    assert [each["result"] for each in (await agent("batch_results", batch_id=batch_id))["results"]] == ["[1]"]
+    assert [each["result"] for each in (await agent("batch_results", batch_id=batch_id))["results"]] == ["null"]
 
 
 async def outlive_the_lease(executor: Any, job: Any, clock: Clock) -> None:
