@@ -12,6 +12,7 @@ from shampoo_queue.contract.results import BatchListResult as BatchListResult
 from shampoo_queue.contract.results import BatchResult as BatchResult
 from shampoo_queue.contract.results import BatchResultsResult as BatchResultsResult
 from shampoo_queue.contract.results import FailedAttempt as FailedAttempt
+from shampoo_queue.contract.results import JobBatchInfo as JobBatchInfo
 from shampoo_queue.contract.results import JobClaimResult as JobClaimResult
 from shampoo_queue.contract.results import JobCompleteResult as JobCompleteResult
 from shampoo_queue.contract.results import JobCreateResult as JobCreateResult
