@@ -54,12 +54,12 @@ def await_starts(log: Path, count: int, environment: dict[str, str]) -> None:
 
 def test_readme_example_runs_without_extras() -> None:
     environment = install()
-    core = find_block("README.md", "python", heading="Create, claim and complete a job")
-    module, program = find_blocks("README.md", "python", heading="Run a worker")
+    core = find_block("README.md", "python", heading="The nine tools")
+    module, program = find_blocks("README.md", "python", heading="Run a job")
     assert subprocess.check_output(["python", "-c", core], env=environment, text=True) == find_printed(core)
     for example in find_blocks("docs/tutorial-tools.md", "python"):
         subprocess.run(["python", "-c", example], env=environment, check=True)
-    (command,) = re.findall(r"`(shampoo work .*?)`", find_section("README.md", "Run a worker"))
+    (command,) = re.findall(r"`(shampoo work .*?)`", find_section("README.md", "Run a job"))
     Path("tasks.py").write_text(module)
     Path("main.py").write_text(program.replace("timeout=10", "timeout=90"))  # for a busy machine
     log = Path("worker.log")

@@ -223,7 +223,7 @@ def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -
 
 def test_readme_core_example_runs_twice(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
-    program = find_block("README.md", "python", heading="Create, claim and complete a job")
+    program = find_block("README.md", "python", heading="The nine tools")
     for _ in range(2):
         import_example("example", program, monkeypatch)
         assert capfd.readouterr() == (find_printed(program), "")
@@ -231,7 +231,7 @@ def test_readme_core_example_runs_twice(monkeypatch: pytest.MonkeyPatch, capfd: 
 
 def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
-    module, program = find_blocks("README.md", "python", heading="Run a worker")
+    module, program = find_blocks("README.md", "python", heading="Run a job")
     Path("tasks.py").write_text(module)
     on_warning = "error" if sys.version_info < (3, 16) else "ignore"  # the Makefile says why
     command = [sys.executable, "-W", on_warning, "-c", program.replace("timeout=10", "timeout=90")]
@@ -244,18 +244,18 @@ def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.Mo
         assert caller.communicate() == ("5\n", "")
 
 
-def test_readme_job_resumes(monkeypatch: pytest.MonkeyPatch) -> None:
-    start = "from shampoo_queue import App\napp, calls = App(), []\npay = calls.append\n"
-    start += "def fetch_quote(order_id: int) -> int:\n    calls.append('quote')\n    return 10 * order_id\n"
-    example = import_example(
-        "refunds", start + find_block("README.md", "python", heading="Resume a long job"), monkeypatch
-    )
-    with example.app.testing() as worker:
-        job_id = example.refund.enqueue(7).job_id
+@pytest.mark.parametrize(("answer", "output"), [(True, "quoting order 7\npaying 20\n"), (False, "quoting order 7\n")])
+def test_readme_job_resumes(
+    answer: bool, output: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    source = find_block("README.md", "python", heading="Resume a job, and wait for a person")
+    example = import_example("refunds", source, monkeypatch)
+    with example.app.testing(interrupt=True) as worker:
+        handle = example.refund.enqueue(7)
         worker.drain()
-        example.refund.handle(job_id).send("approval", True)
-        worker.drain()
-    assert example.calls == ["quote", 70]
+        handle.send("approval", answer)
+        handle.result()
+    assert capsys.readouterr().out == output
 
 
 def test_tutorial_refunds_the_price_that_it_quoted(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -49,18 +49,6 @@ def test_agent_takes_any_answer_of_the_inbox(answer: Any, result: str) -> None:
         assert handle.result() == result
 
 
-@pytest.mark.parametrize("answer,payments", [(True, [7]), (False, [])])
-def test_readme_example_takes_true_and_false(answer: bool, payments: list[int]) -> None:
-    app, paid = App(), list[int]()
-    names: dict[str, Any] = {"__name__": "refunds", "app": app, "fetch_quote": int, "pay": paid.append}
-    exec(find_block("README.md", "python", heading="Resume a long job"), names)
-    with app.testing():
-        handle = names["refund"].enqueue(7)
-        handle.send("approval", answer)
-        handle.result()
-    assert paid == payments
-
-
 @pytest.mark.parametrize("answer,result", [(True, "words: 2, pages: 1"), (False, "rejected")])
 def test_documents_example_takes_true_and_false(tmp_path: Path, answer: bool, result: str) -> None:
     (tmp_path / "text").write_text("two words")

@@ -93,11 +93,10 @@ def test_signing_guide() -> None:
 
 
 def test_readme_runs_twice_on_one_redis(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    core = find_block("README.md", "python", heading="Create, claim and complete a job")
-    tasks, caller = find_blocks("README.md", "python", heading="Run a worker")
-    section = find_section("README.md", "Run a worker")
-    (init,) = re.findall(r"`(shampoo init.*?)`", section)
-    (work,) = re.findall(r"`(shampoo work.*?)`", section)
+    core = find_block("README.md", "python", heading="The nine tools")
+    tasks, caller = find_blocks("README.md", "python", heading="Run a job")
+    (init,) = re.findall(r"`(shampoo init.*?)`", find_section("README.md", "The nine tools"))
+    (work,) = re.findall(r"`(shampoo work.*?)`", find_section("README.md", "Run a job"))
     Path("core.py").write_text(core)
     Path("tasks.py").write_text(tasks)
     Path("caller.py").write_text(caller.replace("timeout=10", "timeout=90"))  # for a busy machine
@@ -119,16 +118,11 @@ def test_readme_runs_twice_on_one_redis(tmp_path: Path, monkeypatch: pytest.Monk
     assert {"explain", "retry", "cancel", "pause"} <= set(commands.split())
 
 
-def test_readme_webhook() -> None:
-    require("openssl")
-    port = free_port()
-    script = find_block("README.md", "sh", heading="Deliver a webhook")
-    create_secret, create_job, pump = script.replace("https://example.com", f"http://127.0.0.1:{port}").splitlines()
-    run(create_secret)
-    secret = json.loads(Path("secrets.json").read_text())["*"]
-    with serve(f"export SECRET={secret}\npython -m examples.receiver {port}", port):
-        run(f"{create_job}\n{pump} --allow-network 127.0.0.0/8 --burst")
-    assert Path("server.log").read_text().endswith(" order 17 shipped\n")
+def test_readme_job_waits_for_its_approval() -> None:
+    heading = "Resume a job, and wait for a person"
+    Path("refunds.py").write_text(find_block("README.md", "python", heading=heading))
+    quoted, _sent, paid = run(find_block("README.md", "sh", heading=heading)).splitlines()
+    assert (quoted, paid) == ("quoting order 7", "paying 20")
 
 
 def test_batch_guide() -> None:

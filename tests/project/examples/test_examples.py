@@ -24,7 +24,6 @@ from tests.support.servers import Server
 
 ROOT = Path(__file__).parents[3]
 README = ROOT / "examples" / "README.md"
-DOCUMENTS = [ROOT / "README.md", ROOT / "DECISIONS.md"]
 
 
 class Terminals:

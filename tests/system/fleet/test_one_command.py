@@ -18,7 +18,8 @@ from tests.system.fleet.helpers import Shell, Terminal, write_program
 
 pytestmark = pytest.mark.integration
 
-COMMAND = find_block("README.md", "sh", heading="Run coding agents").strip()
+GUIDE = "docs/how-to/agents.md"
+COMMAND = find_block(GUIDE, "sh", heading="Run the plan").strip()
 ONE_TASK = 'repo = "."\n[tasks]\na = { prompt = "Do a." }'
 CLAUDE = """#!/bin/sh
 case "$*" in
@@ -55,12 +56,12 @@ def wait_for_step(terminal: Terminal, step: str, detail: str) -> str:
     return find()[0]
 
 
-def test_readme_merges_each_task_as_one_commit(shell: Shell) -> None:
-    (shell.repo / "search.toml").write_text(find_block("README.md", "toml", heading="Run coding agents"))
+def test_guide_merges_each_task_as_one_commit(shell: Shell) -> None:
+    (shell.repo / "search.toml").write_text(find_block(GUIDE, "toml", title="search.toml"))
     terminal = shell.start(COMMAND)
     assert terminal.process.wait() == 0
 
-    assert shell.run("git rev-list --count main..search") == "2"
+    assert shell.run("git rev-list --count main..search") == "4"
     prompt = shell.run("git show search~:schema.txt")
     assert "Add a table for saved searches." in prompt and "must pass afterwards: pytest" in prompt
     assert str(shell.repo) not in prompt and "result_ref" not in prompt
