@@ -169,9 +169,9 @@ def test_every_list_ends_the_command_exactly_if_a_step_fails_with_no_alternative
             assert run(FUNCTIONS + command)[:2] == (status, stdout), command
 
 
-@pytest.mark.parametrize("step", ["a=$(STEP)", "STEP && echo no", "STEP | copy", "a=$(STEP | copy)"])
+@pytest.mark.parametrize("step", ["a=$(receive)", "receive && echo no", "receive | copy", "a=$(receive | copy)"])
 def test_status_of_a_wait_becomes_that_of_the_command(step: str) -> None:
-    assert run(f"{FUNCTIONS}{step.replace('STEP', '(exit 75)')}; echo next")[:2] == (75, b"")
+    assert run(f"{FUNCTIONS}receive() {{ return 75; }}; {step}; echo next")[:2] == (75, b"")
 
 
 def test_last_question_decides_the_status_of_the_command() -> None:
