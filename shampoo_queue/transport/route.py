@@ -35,6 +35,9 @@ Node = Address | None
 GREETING_SECONDS = 0.5
 _PROTECTED_MODE = "running in protected mode"  # as Redis and Valkey word it
 DEFAULT_OPTIONS = {
+    # This limits a call instead of `retry_seconds` in three cases: the call has `retry_seconds=0`, and may then wait
+    # twice this long after a failed connection; a blocking client sends more than the socket's buffer holds; or the
+    # user's own blocking `redis.Redis` has to open a connection.
     "socket_timeout": 5.0,
     "socket_connect_timeout": 5.0,
     "protocol": 2,

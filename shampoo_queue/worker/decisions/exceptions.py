@@ -144,7 +144,8 @@ class Defer(Decision):
         reason: Recorded in the job's history.
         delay_seconds: How long until the job can be claimed again, up to one year. If it is negative, the job waits
             one second. That is also the default, unless the deferral sets a group, its limit or its delay.
-        group: Moves the job to this concurrency group. By default it keeps its group and limit.
+        group: Moves the job to this concurrency group. By default it keeps its group and limit. Check `Job.group`
+            first, and defer only if the job is not in that group yet.
         group_limit: The limit for ``group``. Defaults to 1.
         error: Why the job cannot start, stored with the job and logged.
         group_delay_seconds: As for `Release`.

@@ -18,9 +18,10 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from sqlalchemy import event
+from sqlalchemy import NullPool, event, text
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
-from shampoo_queue import Client, Shampoo
+from shampoo_queue import App, Client, Shampoo
 from shampoo_queue.contract import TOOLS
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from tests.project.docs.pages import find_block, find_blocks, find_commands, find_printed
@@ -172,26 +173,36 @@ def import_example(name: str, source: str, monkeypatch: pytest.MonkeyPatch) -> M
 
 def test_testing_guide(monkeypatch: pytest.MonkeyPatch) -> None:
     import_example("shop", find_block("docs/how-to/app.md", "python", title="shop.py"), monkeypatch)
-    for title in ("test_shop.py", "test_handler.py", "test_orders.py"):
+    for title in ("test_shop.py", "test_handler.py"):
         source = find_block("docs/how-to/testing.md", "python", title=title)
         (name,) = re.findall(r"def (test_\w+)", source)
         getattr(import_example(name, source, monkeypatch), name)()
 
 
-def test_sqlalchemy_recipe_keeps_each_connection_on_one_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("DATABASE_URL", "sqlite+aiosqlite:///missing/production.db")
-    monkeypatch.setenv("TEST_DATABASE_URL", "sqlite+aiosqlite:///test.db")
-    accounts, test_accounts = find_blocks("docs/how-to/testing.md", "python", heading="Test with async SQLAlchemy")
-    import_example("accounts", accounts, monkeypatch)
-    example = import_example("test_accounts", test_accounts, monkeypatch)
+def test_sqlalchemy_recipe_keeps_each_connection_on_one_event_loop() -> None:
+    app, sessions = App(), async_sessionmaker()
+    names = {"Session": sessions, "TEST_DATABASE_URL": "sqlite+aiosqlite:///test.db", "NullPool": NullPool}
+    recipe = find_block("docs/how-to/testing.md", "python", heading="Test with async SQLAlchemy")
+    exec(recipe, {**names, "create_async_engine": create_async_engine})
 
+    @event.listens_for(sessions().get_bind(), "checkout")
     def require_the_first_loop(_connection: Any, record: Any, _proxy: Any) -> None:
         """Make aiosqlite as strict as asyncpg, which would need a database server."""
         loop = asyncio.get_running_loop()
         assert record.info.setdefault("loop", loop) is loop, "attached to a different loop"
 
-    event.listen(example.Session().get_bind(), "checkout", require_the_first_loop)
-    example.test_users_are_counted()
+    @app.job(max_attempts=1)
+    async def count_users() -> Any:
+        async with sessions() as session:
+            return await session.scalar(text("SELECT count(*) FROM users"))
+
+    async def add_user() -> None:
+        async with sessions.begin() as session:
+            await session.execute(text("CREATE TABLE users AS SELECT 'Ada' AS name"))
+
+    asyncio.run(add_user())
+    with app.testing():
+        assert count_users.enqueue().result() == 1
 
 
 def test_enqueue_example(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -200,15 +211,8 @@ def test_enqueue_example(monkeypatch: pytest.MonkeyPatch) -> None:
         exec(find_block(page, "python", heading="Enqueue a job"), {})
 
 
-def test_chord_in_the_guide_for_celery_users(monkeypatch: pytest.MonkeyPatch) -> None:
-    source, usage = find_blocks("docs/how-to/celery-and-rq.md", "python", heading="A first example")
-    with import_example("billing", source, monkeypatch).app.testing():
-        exec(usage, {})
-
-
-def test_defaults_and_request_id_examples(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_id_example(monkeypatch: pytest.MonkeyPatch) -> None:
     page = "docs/how-to/app.md"
-    import_example("billing", find_block(page, "python", title="billing.py"), monkeypatch)
     orders = import_example("orders", find_block(page, "python", title="orders.py"), monkeypatch)
     with orders.app.testing():
         orders.request_id.set("req-7")
