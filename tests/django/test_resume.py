@@ -34,8 +34,8 @@ def test_task_waits_for_a_message_with_its_only_attempt(site: Site, monkeypatch:
 def test_task_may_wait_only_after_an_enqueue_in_a_step(
     site: Site, monkeypatch: pytest.MonkeyPatch, is_in_step: bool, status: str
 ) -> None:
-    def mail() -> None:
-        site.tasks.react.enqueue("mail")
+    def mail() -> str:
+        return str(site.tasks.react.enqueue("mail").id)
 
     def refund(order: str) -> None:
         if order != "mail":

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.second_run
 GUIDE, RULES = "docs/how-to/resume.md", "docs/reference/steps.md"
 
 
-def run_example(source: str, app: App | None = None, **names: Any) -> JobInfo:
+def run_example(source: str, app: App | None = None, /, **names: Any) -> JobInfo:
     """Run an example as a job's function, with interruptions. Answer true whenever it waits."""
     app = app or App()
 
