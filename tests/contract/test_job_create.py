@@ -64,7 +64,7 @@ def test_new_job_is_queued_and_claimable(queue: Queue, clock: Clock) -> None:
         **dict.fromkeys(("fence", "last_error")),
         **dict.fromkeys(("result", "progress", "lane", "payload")),
         **dict.fromkeys(("tick", "stopping_until", "waiting_for", "waiting_since", "waiting_for_batch")),
-        **{name: [] for name in ("values", "steps", "messages")},
+        **{name: [] for name in ("values", "steps", "messages", "batches", "also_waiting_for")},
         **dict.fromkeys(("lane_id", "owner", "holder", "lease_until", "due_at", "start_by", "result_ref", "reason")),
         "created_at": "2027-01-15T08:00:00.000Z",
         "changed_at": "2027-01-15T08:00:00.000Z",
