@@ -112,7 +112,7 @@ def test_batch_that_is_still_being_filled_is_not_closed(ada: Browser, client: Cl
 def test_close_that_cancels_a_jobs_batch_says_why(ada: Browser, client: Client) -> None:
     path = f"/ui/batches/{leave_out_a_job(client)}"
     assert read_flash(ada.send(ada.find_form(path, "Close batch"))) == "Batch cancelled."
-    assert "jobs from an earlier run" in check_page(ada.get(path)).text
+    assert "an earlier run had named" in check_page(ada.get(path)).text
 
 
 def test_failures_are_retried_and_a_batch_is_cancelled(ada: Browser, client: Client) -> None:
