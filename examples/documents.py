@@ -32,7 +32,7 @@ def process(path: str) -> str:
     batch = job.step("split", split, path)
     job.wait(batch)  # holds no slot, and uses no attempt
     summary = job.step("combine", combine, batch)
-    return summary if job.receive("approval") else "rejected"
+    return summary if job.receive("approval") is True else "rejected"
 
 
 def split(path: str) -> Batch:

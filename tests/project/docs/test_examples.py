@@ -248,9 +248,12 @@ def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.Mo
         assert caller.communicate() == ("5\n", "")
 
 
-@pytest.mark.parametrize(("answer", "output"), [(True, "quoting order 7\npaying 20\n"), (False, "quoting order 7\n")])
+@pytest.mark.parametrize(
+    ("answer", "output"),
+    [(True, "quoting order 7\npaying 20\n"), (False, "quoting order 7\n"), ("false", "quoting order 7\n")],
+)
 def test_readme_job_resumes(
-    answer: bool, output: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    answer: object, output: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     source = find_block("README.md", "python", heading="Resume a job, and wait for a person")
     example = import_example("refunds", source, monkeypatch)
@@ -271,5 +274,5 @@ def test_tutorial_refunds_the_price_that_it_quoted(monkeypatch: pytest.MonkeyPat
         worker.drain()
         tasks.PRICES["cake"] = 50
         approved.send("approval", True)
-        declined.send("approval", False)
+        declined.send("approval", "no")
         assert (approved.result(), declined.result()) == (5, 0)

@@ -49,8 +49,8 @@ def test_agent_takes_any_answer_of_the_inbox(answer: Any, result: str) -> None:
         assert handle.result() == result
 
 
-@pytest.mark.parametrize("answer,result", [(True, "words: 2, pages: 1"), (False, "rejected")])
-def test_documents_example_takes_true_and_false(tmp_path: Path, answer: bool, result: str) -> None:
+@pytest.mark.parametrize("answer,result", [(True, "words: 2, pages: 1"), (False, "rejected"), ("no", "rejected")])
+def test_documents_example_takes_true_and_false(tmp_path: Path, answer: Any, result: str) -> None:
     (tmp_path / "text").write_text("two words")
     with documents.app.testing() as worker:
         handle = documents.process.options(project="acme").enqueue(str(tmp_path / "text"))

@@ -169,7 +169,8 @@ def job_send(job_id: str, name: str, text: str | None, last_event: int | None) -
 
     \b
     Example:
-      shampoo job send JOB_ID approval '{"by": "ada"}'
+      shampoo job send JOB_ID approval true
+      shampoo job send JOB_ID review '{"by": "ada"}'
     """
     if text is None:
         raise click.UsageError("Give the message's value as JSON after its name, such as true, false or null.")
