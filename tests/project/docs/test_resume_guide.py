@@ -9,11 +9,12 @@ from typing import Any
 import pydantic
 import pytest
 from sqlalchemy import create_engine, func, select
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
 
 from examples import documents
 from shampoo_queue import App, StepFailed, current_job
 from shampoo_queue.contract import JobInfo
+from shampoo_queue.sqlalchemy import metadata
 from tests.project.docs.pages import find_block, find_blocks
 
 pytestmark = pytest.mark.second_run
@@ -258,3 +259,26 @@ def test_job_whose_every_step_fails_once_completes() -> None:
 
     job = run_example(find_block(RULES, "python", heading="Attempts start again"), ask_model=ask_model)
     assert (job.status, len(calls)) == ("completed", 40)
+
+
+def test_transaction_whose_step_was_not_stored_enqueues_once(tmp_path: Path) -> None:
+    class Base(DeclarativeBase): ...
+
+    class Order(Base):
+        __tablename__ = "orders"
+        id: Mapped[int] = mapped_column(primary_key=True)
+
+    engine = create_engine(f"sqlite:///{tmp_path}/shop")
+    Base.metadata.create_all(engine)
+    metadata.create_all(engine)
+    app, shipped = App(outbox=engine), list[int]()
+
+    @app.job
+    def ship(order_id: int) -> None:
+        shipped.append(order_id)
+
+    source = find_block("docs/how-to/transactions.md", "python", heading="Put a transaction in a step")
+    again = 'job.step("as after a crash", add_order, 7)'
+    job = run_example(f"{source}\n{again}", app, Session=Session, Order=Order, engine=engine, ship=ship)
+    engine.dispose()
+    assert (job.status, shipped) == ("completed", [7])
