@@ -18,6 +18,8 @@ LINES = {
     "redis://ann:hunter2": "redis://***",
     "run --token hunter2": "run --token ***",
     "curl -u ann:hunter2": "curl -u ***",
+    "curl a.example ^\n  -u ann:hunter2": "curl a.example ^\n  -u ***",
+    "curl a.example \\\r\n  -u ann:hunter2": "curl a.example \\\r\n  -u ***",
     "db:\n  password: hunter2": "db:\n  password: ***",
     f'private_key: "{KEY}"': 'private_key: "***"',
     f"SIGNING_KEY='{KEY}'": "SIGNING_KEY='***'",

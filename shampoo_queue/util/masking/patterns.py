@@ -114,6 +114,7 @@ def mask_for_storage(text: str, *, truncated: bool = False, multiline: bool = Fa
 
     A job's errors and log are all that its readers have to find a fault with, so they lose only credentials.
     With ``multiline``, a quoted secret such as a private key goes on past the end of its line, to its closing quote.
+    So does a ``curl`` command, because each shell has its own way to continue a line.
     """
     return _mask(mask_environment(text), _SECRET_PARAMETER, truncated=truncated, multiline=multiline)
 
@@ -144,10 +145,11 @@ def _mask(
         text = re.sub(parameters, partial(_mask_parameter, is_public=is_public), text)
     if has_secret_names:
         text = re.sub(_BARE_VALUE, rf"\g<header>\g<field>\g<number>\g<setting>\g<scheme>{MASK}", text)
+    flags = re.DOTALL if multiline else 0
     if "--" in text:
-        text = re.sub(_SECRET_OPTION, _mask_argument, text, flags=re.DOTALL if multiline else 0)
+        text = re.sub(_SECRET_OPTION, _mask_argument, text, flags=flags)
     if "curl" in text:
-        text = re.sub(_CURL_COMMAND, lambda command: re.sub(_CURL_USER, _mask_argument, command[0]), text)
+        text = re.sub(_CURL_COMMAND, lambda command: re.sub(_CURL_USER, _mask_argument, command[0]), text, flags=flags)
     if "@tcp" in text or "@unix" in text:
         text = re.sub(_GO_DSN, rf"\g<user>{MASK}", text)
     return text
