@@ -82,6 +82,18 @@ def test_only_repeats_are_served(connected: App, queue: Queue) -> None:
         assert queue.contents() == before
 
 
+def test_job_cannot_fill_a_full_redis_that_hides_its_memory(queue: Queue) -> None:
+    client = queue.principal("c", "p", conductor=True)
+    claim = {"from_job": client.job_create(kind="split", project="p").job_id, "fence": client.job_claim().fence}
+    batch_id = client.call("batch_create", {"name": "b", **claim})["batch_id"]
+    with no_room(queue, 2):
+        queue.command("ACL", "SETUSER", "default", "-info")
+        for tool, arguments in [("job_enqueue", {"kind": "k", "batch_id": batch_id}), ("batch_create", {"name": "c"})]:
+            with pytest.raises(Unavailable, match="out of memory"):
+                client.call(tool, arguments | claim)
+    queue.command("ACL", "SETUSER", "default", "+info")
+
+
 def test_job_that_has_begun_fills_its_batch_and_finishes(connected: App, queue: Queue) -> None:
     @connected.job
     def page(number: int) -> int:
