@@ -73,7 +73,7 @@ def _is_open(find: ref[SessionTransaction]) -> bool:
 
 def _has_writes(find: ref[SessionTransaction]) -> bool:
     """Changes that the session has not flushed count too."""
-    if (transaction := find()) is None:
+    if (transaction := find()) is None or not transaction.is_active:  # it has committed, or a flush has rolled it back
         return False
     session = transaction.session
     return transaction in _written or bool(

@@ -103,6 +103,17 @@ def fail_in_savepoint(session: Session) -> None:
         session.add(Item(id=1))
 
 
+def fail_to_commit(session: Session) -> None:
+    write(session)
+    session.add(Item(id=1))
+    with suppress(sa.exc.IntegrityError):
+        session.commit()
+
+
+def save_after_commit(session: Session) -> None:
+    sa.event.listen(session, "after_commit", lambda _session: current_job().save("cursor", 0))
+
+
 WRITES: dict[str, Callable[[Session], object]] = {
     "added": lambda session: session.add(Item()),
     "changed": lambda session: setattr(session.get(Item, 1), "name", "new"),
@@ -122,6 +133,8 @@ NO_WRITES: dict[str, Callable[[Session], object]] = {
     "same value": lambda session: setattr(session.get(Item, 1), "name", ""),
     "read after a commit": chain(write, Session.commit, execute("SELECT 1")),
     "rolled back": chain(write, Session.rollback),
+    "failed commit": fail_to_commit,
+    "listener of the commit": chain(save_after_commit, write, Session.commit),
     "closed": chain(write, Session.close),
     "savepoint rolled back": fail_in_savepoint,
     "autocommit": chain(lambda session: session.connection(execution_options={"isolation_level": "AUTOCOMMIT"}), write),
