@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import App, Job, StepFailed, current_job
+from shampoo_queue import App, Fail, Job, StepFailed, current_job
 from tests.app.helpers import run
 
 pytestmark = pytest.mark.second_run
@@ -52,6 +52,23 @@ def test_name_without_the_cursor_is_refused_in_the_next_run(app: App, sort: str,
     job = run(app, work, *([] if use is time_out else ["x"]), max_attempts=3)
     assert (job.status, job.attempts, turns) == ("failed", 1, [0])
     assert f"the cursor 'turn' has moved past the {sort} 'x': put the cursor in the {sort}'s name" in str(job.reason)
+
+
+def test_repeat_of_a_step_cannot_use_a_name_that_its_own_run_has_retired() -> None:
+    job = Job()  # unlike `app.testing()`, this goes on after the save, as a worker does
+    pages: list[str] = []
+
+    def import_page() -> None:
+        page = job.load("page", 0)
+        pages.append(job.step("fetch", str, page))
+        job.save("page", page + 1)
+        raise ConnectionError
+
+    with pytest.raises(ConnectionError):
+        job.step("import", import_page)
+    with pytest.raises(Fail, match="the cursor 'page' has moved past the step 'fetch'"):
+        job.step("import", import_page)
+    assert pages == ["0"]
 
 
 def test_load_that_is_too_early_is_cured_by_moving_it_down_and_a_retry(app: App) -> None:
