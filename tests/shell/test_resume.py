@@ -55,6 +55,15 @@ def test_value_outlasts_its_run(harness: Harness) -> None:
         assert run_in(harness, first, *stale).err.startswith("lease_expired")
 
 
+@pytest.mark.direct_only
+def test_another_principal_is_told_to_use_the_workers(harness: Harness) -> None:
+    enqueue(harness.conductor)
+    claim = harness.conductor.job_claim(kind="k")
+    for arguments in (("save", "row", "7"), ("load", "row"), ("receive", "approval")):
+        refused = run_in(harness, claim, *arguments)
+        assert refused.err.startswith("job_not_claimed") and "the worker's principal" in refused.err
+
+
 def test_receive_keeps_the_lease_until_its_message_arrives(harness: Harness) -> None:
     claim = claim_job(harness)
     waiting = run_in(harness, claim, "receive", "approval")

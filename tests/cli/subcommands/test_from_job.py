@@ -168,3 +168,19 @@ def test_close_of_a_lost_command_changes_nothing(command: Command, close: str) -
     refused = command.run(f"{close} {batch_id}", SHAMPOO_JOB_FENCE=stale)
     assert (refused.status, "lease" in refused.err, command.client.batch(batch_id).status) == (1, True, "open")
     assert (command.run(f"{close} {batch_id}").status, command.client.batch(batch_id).status) == (0, "completed")
+
+
+@pytest.mark.parametrize("command", ["direct"], indirect=True)
+def test_doctor_advises_to_close_a_batch_only_once_its_filling_job_has_finished(command: Command) -> None:
+    batch_id = command.run("call batch_create --name pages").json["batch_id"]
+    command.client.defer(command._claim)  # as a deploy does
+    advice = command.cli.run("doctor").err
+    assert f"leave it open, because job {command.job_id}" in advice and "batch close" not in advice
+
+    command.claim()
+    command.client.complete(command._claim)
+    assert f"shampoo batch close {batch_id}" in command.cli.run("doctor").err
+    command.cli.done("settings", "keep_jobs=0")
+    command.cli.done("prune")
+    assert command.cli.run("job", "show", command.job_id).error == "1 job_not_found"
+    assert f"shampoo batch close {batch_id}" in command.cli.run("doctor").err

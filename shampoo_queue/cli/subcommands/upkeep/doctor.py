@@ -2,12 +2,13 @@
 
 import os
 import time
+from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
 import click
 
-from shampoo_queue import Shampoo, admin
+from shampoo_queue import BatchInfo, Shampoo, admin
 from shampoo_queue.admin.commands import check_commands
 from shampoo_queue.admin.persistence import check_persistence, check_replication
 from shampoo_queue.cli import files, render, streams
@@ -16,7 +17,7 @@ from shampoo_queue.cli.output import emit, progress
 from shampoo_queue.cli.shared_options import connect
 from shampoo_queue.client.environment import LOCAL_SCHEMES
 from shampoo_queue.contract import limit, safe_name
-from shampoo_queue.contract.errors import InvalidArgument, advise_on_setting
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, advise_on_setting
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.operations.manage.retention import find_oversized_limits
 from shampoo_queue.operations.queries.probes import find_rejection
@@ -75,18 +76,25 @@ def _warn_of_open_batches(queue: Shampoo) -> None:
     for batch in page.batches:
         streams.log(
             f"warning: batch {safe_name(batch.name)} is open, with {batch.total:,} jobs, and last changed at "
-            f"{format_time(batch.changed_at)}: if nothing is filling it, run 'shampoo batch close {batch.batch_id}' "
-            "or 'shampoo batch cancel'"
+            f"{format_time(batch.changed_at)}: {_advise_on_open_batch(queue, batch)}"
         )
     if page.cursor:
         streams.log("warning: more batches are open: see 'shampoo batch list --status open'")
+
+
+def _advise_on_open_batch(queue: Shampoo, batch: BatchInfo) -> str:
+    """Closing a batch between two runs of its filling job would fail that job."""
+    with suppress(JobNotFound):
+        if batch.from_job and queue.ops.job(batch.from_job).state not in ("completed", "failed"):
+            return f"leave it open, because job {batch.from_job} fills it and has not finished"
+    return f"if nothing is filling it, run 'shampoo batch close {batch.batch_id}' or 'shampoo batch cancel'"
 
 
 def _warn_of_memory_limits(queue: Shampoo) -> None:
     if not (queue.url.startswith(LOCAL_SCHEMES) or queue.execute(run_query(queue.operator, "memory_readable"))):
         streams.log(
             "warning: Redis denies INFO in scripts, so saved values ignore maxmemory, and can fill Redis: "
-            "limit each project with 'shampoo settings max_bytes=BYTES', and see docs/how-to/deploy.md"
+            "allow INFO, or limit each project with 'shampoo settings max_jobs=N', and see docs/how-to/deploy.md"
         )
     reported = queue.execute(read_info("memory")).get("maxmemory", "")
     if reported == "0" and not queue.url.startswith(LOCAL_SCHEMES):
