@@ -5,7 +5,8 @@ from collections.abc import Callable
 from django.db import connections
 
 from shampoo_queue.django.outbox_table import STORE
-from shampoo_queue.django.transactions import AddCallback, find_transaction
+from shampoo_queue.django.reports import Report, add_report, move_report_to_end
+from shampoo_queue.django.transactions import find_transaction
 from shampoo_queue.util.django_state import TransactionIsOpen
 
 
@@ -29,30 +30,8 @@ def send_after_commit(send: Callable[[], object], subject: str) -> bool:
                 report.error = report.error or error
 
     transaction.call_after_commits(send_or_report)
-    reports = [_move_report_to_end(alias, add_callback) for alias, add_callback in transaction.hooks.items()]
+    reports = [
+        move_report_to_end(connections[alias], hook) or add_report(connections[alias], hook, Report())
+        for alias, hook in transaction.hooks.items()
+    ]
     return True
-
-
-class _Report:
-    """A commit's callback that raises the first error of its messages.
-
-    Django skips the callbacks after one that raises, so this must follow all the messages.
-    """
-
-    def __init__(self) -> None:
-        self.error: Exception | None = None
-
-    def __call__(self) -> None:
-        error, self.error = self.error, None
-        if error:
-            raise error
-
-
-def _move_report_to_end(alias: str, add_callback: AddCallback) -> _Report:
-    entries = connections[alias].run_on_commit
-    index = next((index for index in reversed(range(len(entries))) if isinstance(entries[index][1], _Report)), None)
-    report: _Report = _Report() if index is None else entries.pop(index)[1]
-    add_callback(report)
-    savepoints, _, _ = entries[-1]
-    savepoints.clear()  # the report serves the earlier messages too, so no savepoint's rollback may remove it
-    return report

@@ -14,12 +14,11 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.django.databases import APP_NAME, find_layout
 from shampoo_queue.django.outbox_table import STORE, DjangoStore, DjangoTable
+from shampoo_queue.django.reports import AddCallback, move_report_to_end
 from shampoo_queue.outbox.outbox import Outbox
 from shampoo_queue.outbox.shipment import Shipment
 from shampoo_queue.util.django_state import list_open_databases
 from shampoo_queue.worker.resume.transactions import may_not_run_again
-
-type AddCallback = Callable[[Callable[[], None]], None]
 
 _AT_ONCE = (
     "or send the job at once: with options(on_commit=False) for an App's job, and with the backend's option "
@@ -94,6 +93,7 @@ class DjangoAdapter:
         ours = {alias: partial(committed, alias) for alias in waiting}
         for alias, hook in self.hooks.items():
             hook(ours[alias])
+            move_report_to_end(connections[alias], hook)
         # Django only appends to this list, and replaces it at a commit and at any rollback. That saves most searches.
         lists = {alias: connection.run_on_commit for alias, connection in waiting.items()}
 

@@ -96,6 +96,27 @@ def test_refusal_is_raised_from_the_commit_after_the_other_messages_are_sent(
     assert error.levelname == "ERROR" and cancelled.job_id in error.message and "secret" not in error.message
 
 
+@pytest.mark.parametrize("is_test_case", [False, True])
+def test_refusal_does_not_hold_back_a_later_job_of_its_commit(
+    site: Site, app: App, handle: JobHandle[Any], is_test_case: bool
+) -> None:
+    @app.job
+    def audit() -> None: ...
+
+    @transaction.atomic
+    def approve() -> None:
+        handle.send("approval")
+        transaction.on_commit(lambda: None)
+        job_ids.append(audit.enqueue().job_id)
+
+    job_ids: list[str] = []
+    handle.cancel()
+    with inside_test_case() if is_test_case else nullcontext():
+        with pytest.raises(JobAlreadyTerminal):
+            approve()
+        assert site.client.job(job_ids[0]).status == "queued"
+
+
 def test_outage_is_logged_and_raised_from_the_commit(handle: JobHandle[Any], caplog: pytest.LogCaptureFixture) -> None:
     app = App(f"redis://{HOST}:{free_port()}", retry_seconds=0)
     with closing(app), pytest.raises(Unavailable), transaction.atomic():
