@@ -22,6 +22,7 @@
 -- A batch that was cancelled while open is `incomplete`, in any state, until its filler reopens or closes it.
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Batches = require('engine.store.batches')
+local Records = require('engine.store.records')
 local int = require('lib.codec').int
 
 local call = redis.call
@@ -106,10 +107,13 @@ function BatchCancellation.lift_if_undone(ctx, batch)
   end
 end
 
--- Returns the reason for the jobs of the batch's current cancellation. No other cancellation has the same.
-function BatchCancellation.reason(batch)
+-- Returns the reason for the jobs of the batch's current cancellation. No other cancellation has the same. It names the
+-- filler only if that is in the batch's project, because every reader of those jobs sees it.
+function BatchCancellation.reason(ctx, batch)
+  local filler = batch.cancelled_for and Records.read(ctx, batch.cancelled_for)
+  local name = filler and filler.project == batch.project and filler.id or '(not shown)'
   local fate = batch.cancelled_by and ' was cancelled by ' .. batch.cancelled_by or ' failed'
-  local cause = batch.cancelled_for and BLAME .. batch.cancelled_for .. fate or REASON
+  local cause = batch.cancelled_for and BLAME .. name .. fate or REASON
   return cause .. ' (batch ' .. batch.id .. ', cancellation ' .. int(batch.cancellations) .. ')'
 end
 

@@ -59,3 +59,14 @@ def test_neither_link_leaves_the_callers_grants(queue: Queue, client: Client) ->
     assert list_batches(jobs_only, claim.job_id) == []
     views = [client.batch(batch_id), *client.batches().batches, client.batch_close(batch_id)]
     assert [batch.from_job for batch in views] == ["", "", ""]
+
+
+def test_cancelled_job_does_not_name_a_filler_of_another_project(queue: Queue) -> None:
+    both, one = queue.principal("both", "p", "q", conductor=True), queue.principal("one", "q")
+    claim = start_filler(both)
+    batch_id = both.batch_create("b", project="q", from_job=claim.job_id, fence=claim.fence).batch_id
+    child = both.enqueue(kind="k", batch_id=batch_id).job_id
+    both.cancel(claim.job_id)
+    assert not one.job_claim(kind="k").claimed
+    assert "because job (not shown) was cancelled by both" in (one.job(child).reason or "")
+    assert (one.batch(batch_id).from_job, both.batch(batch_id).from_job) == ("", claim.job_id)
