@@ -95,11 +95,18 @@ class Run(NamedTuple):
 
 
 def supervise(
-    process: subprocess.Popen[bytes], job: Job, stdin: str, time_limit: float | None, idle_limit: float | None
+    process: subprocess.Popen[bytes],
+    job: Job,
+    stdin: str,
+    time_limit: float | None,
+    idle_limit: float | None,
+    *,
+    awaits_all: bool,
 ) -> Run:
     """Wait for a command whose three standard streams are pipes, then kill what it has left behind.
 
     The limits are in seconds. If the job is lost meanwhile, this process is killed, so the call does not return.
+    With ``awaits_all``, a command that succeeds lasts until all its processes have ended.
     """
     output = Output(job)
     started_at = now()
@@ -108,7 +115,7 @@ def supervise(
     try:
         with running_command():
             pipes = _Pipes(process, stdin, output)
-            while not exceeded and process.poll() is None:
+            while not exceeded and _is_at_work(process, awaits_all=awaits_all):
                 if now() >= timeout_at:
                     exceeded = AttemptError("TimeLimitExceeded", f"time limit of {time_limit:g} s exceeded")
                 elif now() >= output.written_at + (idle_limit or inf):
@@ -135,6 +142,11 @@ def supervise(
             # case the worker's process pool kills the rest of the process group.
             process.kill()
     return Run(process.wait(), output, exceeded)
+
+
+def _is_at_work(process: subprocess.Popen[bytes], *, awaits_all: bool) -> bool:
+    status = process.poll()
+    return status is None or (awaits_all and status == 0 and any(map(is_running, list_own_session())))
 
 
 class _Pipes:

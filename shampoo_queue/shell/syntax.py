@@ -111,6 +111,7 @@ class Script(NamedTuple):
     discarded: list[range]  # the inside of each substitution whose status the shell discards
     variables: list[Word]  # each use of `?`, `_` and `PIPESTATUS`, whose values depend on the step before
     stderr_pipes: dict[int, int]  # for each `|&`, the end of the stage before it and the offset of its `&`
+    consumers: list[int]  # the offset of each `>(PROGRAM)`, which can outlive the shell
 
     @property
     def commands(self) -> list[Command]:
@@ -154,7 +155,7 @@ def parse(text: str, *, is_bash: bool) -> Script:
 
 
 def _create_script(text: str, *, is_bash: bool) -> Script:
-    return Script(text, is_bash, [], [], {}, [], [], {})
+    return Script(text, is_bash, [], [], {}, [], [], {}, [])
 
 
 class _Parser:
@@ -346,7 +347,9 @@ class _Parser:
         """Read a word, which is empty if an operator is next."""
         self._skip(_BLANKS)
         start = self._at
-        if self._skip(r"[<>]\("):  # a process substitution
+        if opening := self._skip(r"[<>]\("):  # a process substitution
+            if opening == ">(":
+                self.script.consumers.append(start)
             self._read_substitution()
         elif may_assign and self._skip(_INDEXED_ASSIGNMENT):
             self._read_until("]", quotes="'\"")

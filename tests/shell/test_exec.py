@@ -157,6 +157,15 @@ def test_death_of_a_slot_is_reported_with_its_signal(harness: Harness) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.direct_only
+@pytest.mark.parametrize("redirection", ["", ">/dev/null 2>&1"])
+def test_job_waits_for_the_program_of_a_process_substitution(harness: Harness, redirection: str) -> None:
+    job_id = enqueue(harness, "backup")
+    burst(harness, "--exec", f"cat | tee >(sh -c 'sleep 0.9; cat > uploaded' {redirection}) > copy")
+    assert (harness.job(job_id).status, Path("uploaded").read_text()) == ("completed", "backup")
+
+
+@pytest.mark.integration
 def test_background_process_that_holds_the_pipes_is_killed_before_the_next_job(harness: Harness) -> None:
     job_id = enqueue(harness, "print(os.fork() or time.sleep(300))\n".ljust(MIB))
     with spawn(harness):
