@@ -277,7 +277,9 @@ def test_doctor_warns_if_scripts_cannot_read_the_memory(queue: Queue) -> None:
     assert result.status == 0
     assert "denies INFO in scripts" in result.err
     assert "allow INFO" in result.err
-    assert "'shampoo settings max_jobs=N'" in result.err  # max_bytes does not stop a job that exists from saving
+    assert (
+        "'shampoo settings max_bytes=N max_jobs=N'" in result.err
+    )  # max_bytes does not stop a job that exists from saving
 
 
 @pytest.mark.parametrize("detail", ["frame\n" * 700, "<p>Bad gateway</p>" * 40], ids=["traceback", "response"])

@@ -94,7 +94,8 @@ def _warn_of_memory_limits(queue: Shampoo) -> None:
     if not (queue.url.startswith(LOCAL_SCHEMES) or queue.execute(run_query(queue.operator, "memory_readable"))):
         streams.log(
             "warning: Redis denies INFO in scripts, so saved values ignore maxmemory, and can fill Redis: "
-            "allow INFO, or limit each project with 'shampoo settings max_jobs=N', and see docs/how-to/deploy.md"
+            "allow INFO, or set each project's max_bytes. That refuses only new jobs, so set max_jobs too, "
+            "as in 'shampoo settings max_bytes=N max_jobs=N'"
         )
     reported = queue.execute(read_info("memory")).get("maxmemory", "")
     if reported == "0" and not queue.url.startswith(LOCAL_SCHEMES):
