@@ -90,7 +90,7 @@ OPERATOR_GUIDES = ["archive", "monitoring", "on-call", "pause-and-drain", "repai
 @pytest.mark.parametrize("page", [*(f"docs/how-to/{guide}.md" for guide in OPERATOR_GUIDES), "lua/KEYS.md"])
 def test_operator_guide(page: str, queue: Queue, conductor: Client) -> None:
     job_id = conductor.job_create(kind="render", project="shop").job_id
-    commands = find_commands(page, "shampoo")
+    commands = [command for command in find_commands(page, "shampoo") if command[0] != "serve"]  # that never exits
     assert commands
     for command in commands:
         arguments = command[: command.index(">")] if ">" in command else command
