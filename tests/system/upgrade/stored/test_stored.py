@@ -28,9 +28,10 @@ SCHEMA_9 = "d783abfb"
 WITH_BATCHES = "c6969430"  # also schema 9
 SCHEMA_10 = "68974249"
 SCHEMA_11 = "85e866d1"
+SCHEMA_12 = "d7d594cc"
 
 
-@pytest.fixture(params=[SCHEMA_8, SCHEMA_9, WITH_BATCHES, SCHEMA_10, SCHEMA_11])
+@pytest.fixture(params=[SCHEMA_8, SCHEMA_9, WITH_BATCHES, SCHEMA_10, SCHEMA_11, SCHEMA_12])
 def folder(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Folder]:
     """The commit's folder as the working directory, with its embedded server running."""
     folder = Folder(tmp_path / request.param, ROOT)
@@ -118,7 +119,7 @@ def test_typed_jobs_and_django_tasks_keep_their_values(folder: Folder) -> None:
     folder.call("programs", "finish")
 
 
-@pytest.mark.parametrize("folder", [WITH_BATCHES, SCHEMA_10, SCHEMA_11], indirect=True)
+@pytest.mark.parametrize("folder", [WITH_BATCHES, SCHEMA_10, SCHEMA_11, SCHEMA_12], indirect=True)
 @pytest.mark.parametrize("subject", ["batches", "rates", "listing", "zones", "outbox"])
 def test_pipelines_continue(folder: Folder, subject: str) -> None:
     folder.run("pipelines", *CLI, "upgrade")
@@ -130,8 +131,9 @@ def test_pipelines_continue(folder: Folder, subject: str) -> None:
 @pytest.mark.parametrize(
     "folder,subject",
     [
-        *product([SCHEMA_10, SCHEMA_11], ["values", "filling", "cancellation", "schedule", "outbox"]),
-        (SCHEMA_11, "agent"),
+        *product([SCHEMA_10, SCHEMA_11, SCHEMA_12], ["values", "filling", "cancellation", "schedule", "outbox"]),
+        *product([SCHEMA_11, SCHEMA_12], ["agent"]),
+        (SCHEMA_12, "contracts"),
     ],
     indirect=["folder"],
 )
