@@ -11,7 +11,7 @@ from tests.operations.helpers import MISSING_ID
 from tests.support.queue import Clock, Queue
 
 START = datetime(2027, 1, 15, 8, tzinfo=UTC)
-DETAILS = {"result", "errors", "attempt_log", "progress", "values", "steps", "messages", "lane", "payload"}
+DETAILS = {"result", "errors", "attempt_log", "progress", "values", "steps", "messages", "batches", "lane", "payload"}
 
 
 def after(seconds: float) -> datetime:
