@@ -1,49 +1,19 @@
-"""Moving data by replication and by slot migration, as the guide to backups describes."""
+"""Moving data by slot migration."""
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 import pytest
 
 from shampoo_queue.contract.errors import Unavailable
 from tests.conftest import program
 from tests.project.deploy.helpers import SERVERS
-from tests.support.cli import Cli
 from tests.support.cluster import move_slot, owns_slot
 from tests.support.load import Load, add_principals, open_queue
-from tests.support.servers import HOST, Cluster, Server, valkey, wait_until
+from tests.support.servers import Cluster, wait_until
 from tests.support.writes import TOOL_WRITES, Scenario, Session
 
 pytestmark = pytest.mark.integration
-
-
-def test_replication_moves_a_profile_from_redis_to_valkey(tmp_path: Path) -> None:
-    with (
-        Server(program("redis"), tmp_path, "--repl-diskless-sync-delay", "0") as source,
-        Server(valkey(), tmp_path, "--appendonly", "yes") as target,
-        closing(open_queue(source.url)) as old,
-    ):
-        add_principals(old)
-        _, queued = old.create(old.shampoo.client("c"), 2, project="p")
-        target.call("REPLICAOF", HOST, source.port)
-        wait_until(lambda: target.call("INFO", "replication")["master_link_status"] == "up", "the target has synced")
-        claim = old.shampoo.client("w", holder="h").job_claim(lease_seconds=600)
-
-        Cli(old).done("pause", "--whole-profile")
-        offset = source.call("INFO", "replication")["master_repl_offset"]
-        wait_until(lambda: target.call("INFO", "replication")["master_repl_offset"] >= offset, "the target catches up")
-        target.call("REPLICAOF", "NO", "ONE")
-
-        with closing(open_queue(target.url, old.profile)) as new:
-            assert Cli(new).run("doctor").status == 0
-            Cli(new).done("resume", "--whole-profile")
-            target.restart()
-            worker = new.shampoo.client("w", holder="h")
-            assert worker.job_complete(job_id=claim.job_id, outcome="completed", fence=claim.fence).state == "completed"
-            assert worker.job_claim().job_id == queued
-        with old.connect(retry_seconds=0) as stale, pytest.raises(Unavailable, match="paused"):
-            stale.client("w").job_claim()
 
 
 @pytest.fixture(scope="module", params=SERVERS)

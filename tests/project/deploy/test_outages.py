@@ -216,7 +216,8 @@ def test_server_without_room_for_a_large_job_counts_as_full(server: Server, queu
     client = queue.principal("c", "p", conductor=True)
     server.call("CONFIG", "SET", "latency-tracking", "no")  # it allocates memory for each new command
     server.call("SETRANGE", "ballast", 20_000_000, "x")
-    used = server.call("INFO", "memory")["used_memory"]
+    memory = server.call("INFO", "memory")
+    used = memory["used_memory"] - memory["mem_clients_normal"]  # the buffer that held the scripts is freed soon
     with injection.configured(server, "maxmemory", used + 3_000_000):
         assert queue.shampoo.ops.status().rejection is None
     with injection.configured(server, "maxmemory", used + 700_000):

@@ -383,7 +383,7 @@ def plan_move_by_backup(source: Deployment, target: Deployment, url_file: Path) 
 
     copying: dict[str, Action] = {
         "`shampoo pause --whole-profile --reason TEXT`": run_at(source.url),
-        "`BGSAVE`": lambda _: take_snapshot(find_primary(source), backup),
+        "[Take a backup]": lambda _: take_snapshot(find_primary(source), backup),
         "[Restore a backup]": restore_on_target,
     }
 
@@ -421,7 +421,7 @@ def test_move_to_sentinel_with_a_snapshot_from_before_the_pause(
             actions = plan_move_by_backup(source, target, url_file)
             # The snapshot is left over from an attempt that was called off, so it is paused too.
             run_at(source.url)("shampoo pause --whole-profile --reason EARLIER")
-            actions.pop("`BGSAVE`")("BGSAVE")
+            actions.pop("[Take a backup]")("BGSAVE")
             run_at(source.url)("shampoo resume --whole-profile")
             load.wait_for_progress()
             follow(BACKUP, "Move with a backup", actions, skipped)
