@@ -11,7 +11,8 @@ from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.protocol import Operation
-from shampoo_queue.util.masking import mask_for_storage, mask_json
+from shampoo_queue.util.masking import mask_for_storage
+from shampoo_queue.util.masking.documents import mask_json
 
 _ERROR_START = '{"shampoo:error": '  # how `try_step` stores an error; a result is stored without the space
 

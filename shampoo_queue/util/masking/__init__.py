@@ -1,13 +1,13 @@
 """Mask credentials, for logs, stored errors, previews and search.
 
 There are three ways: by `patterns` in any text, by position in `urls`, and by value if the secrets are `known`.
-`documents` applies the patterns to each string of a JSON document.
+`documents` applies the patterns to each string of a JSON document. It is not imported here, because it loads the
+contract, which `shampoo --version` must not.
 
 A job chooses the text, so every pattern must take linear time: a match either fails before the next place where it
 could start, or succeeds and consumes all that it has read.
 """
 
-from shampoo_queue.util.masking.documents import mask_json
 from shampoo_queue.util.masking.known import mask_environment, mask_response, mask_url_secrets
 from shampoo_queue.util.masking.names import is_secret_name
 from shampoo_queue.util.masking.patterns import mask_credentials, mask_for_storage, mask_start
@@ -20,7 +20,6 @@ __all__ = [
     "mask_credentials",
     "mask_environment",
     "mask_for_storage",
-    "mask_json",
     "mask_response",
     "mask_start",
     "mask_url",
