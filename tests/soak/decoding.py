@@ -207,7 +207,7 @@ def _decode_get(record: Record, events: Events) -> Iterator[Item]:
     if not record.succeeded:
         yield Item(job_id, "read", record.result)
         return
-    _, row, (progress, _, errors, result, _), _, _ = record.reply
+    _, row, (progress, _, errors, result, _, _), _, _ = record.reply
     job = dict(zip(row[::2], row[1::2], strict=True))
     yield Item(job_id, "read", (job[b"state"].decode(), int(job.get(b"attempts", 0)), int(job[b"changed_at"])))
     yield Item(job_id, "read_output", (result.decode(), len(errors), progress.decode().partition(" ")[2]))

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.util.masking import mask_json
+from shampoo_queue.util.masking.documents import mask_json
 
 AMOUNT = "\n\nWe will pay 9,000 EUR."
 KEY = "-----BEGIN KEY-----\nhunter2\nhunter2\n-----END KEY-----"

@@ -11,7 +11,8 @@ from tests.conftest import program
 from tests.support.deployment import CONFIGS, ConfiguredSentinels, configure_server, read_directives
 from tests.support.servers import Cluster, valkey, wait_until
 
-HOST_WARNINGS = re.compile(r"overcommit|Transparent Huge Pages|TCP backlog")
+# These concern the machine, or the test's server, which has no ACL file.
+HOST_WARNINGS = re.compile(r"overcommit|Transparent Huge Pages|TCP backlog|does not require authentication")
 
 
 @pytest.fixture(params=["valkey", "redis"])
