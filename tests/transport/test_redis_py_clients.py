@@ -13,7 +13,7 @@ from shampoo_queue import ConfigurationError, Shampoo
 from shampoo_queue.contract.errors import JobNotFound, Unavailable
 from tests.support.client_modes import ClientMode
 from tests.support.proxy import Kind, Proxy
-from tests.support.queue import Engine, Queue
+from tests.support.queue import Queue
 from tests.support.servers import HOST, Server
 from tests.transport.helpers import (
     run_one_job,
@@ -83,9 +83,9 @@ def test_fakeredis_client(mode: ClientMode) -> None:
     close_client(client, mode)
 
 
-@pytest.mark.parametrize("engine", ["redis7"], indirect=True)
-def test_client_that_the_server_cannot_support_fails_on_connect(engine: Engine) -> None:
-    client = redis.Redis.from_url(engine.url, protocol=3, cache_config=CacheConfig())
+def test_client_that_the_server_cannot_support_fails_on_connect(server: Server) -> None:
+    """redis-py caches only with Redis 7.4 or later, and not with Valkey."""
+    client = redis.Redis.from_url(server.url, protocol=3, cache_config=CacheConfig())
     with client, pytest.raises(ConfigurationError, match="cache_config"):
         Shampoo.connect(client)
 

@@ -145,7 +145,7 @@ FAULTS = {
         "waits for its batch", 2, "engine/store/finished.lua", "= Finished.is_batch_read(ctx, batch)", "= false"
     ),
     "forgotten fill": Fault(
-        "created twice", 2, "engine/creation/filling.lua", "call('HGET', Batches.fill_key(ctx, batch), key)", "false"
+        "created twice", 2, "engine/creation/filling.lua", "= call('HGET', Batches.fill_key(ctx, batch), key)", "= false"
     ),
     "lost step": Fault(
         "runs step", 26, "engine/store/values.lua", "'HSET', key, unpack(entries)", "'HSET', key, 'x', '1 1'"
@@ -154,9 +154,9 @@ FAULTS = {
     "woken job at the back": Fault("lost its place", 69, WAITS, "Transitions.wake(", "Transitions.expedite("),
     "message wakes nobody": Fault("claimable for", 26, "manage/job_send.lua", "Waits.wake(ctx, job)", ""),
     "message during the run": Fault(
-        "claimable for", 26, "engine/lifecycle/transitions.lua", "job.messaged == job.fence", "false"
+        "lost its place", 30, "engine/lifecycle/transitions.lua", "job.messaged == job.fence", "false"
     ),
-    "batch wakes nobody": Fault("claimable for", 69, WAITS, "    Waits.wake(ctx, job)\n", ""),
+    "batch wakes nobody": Fault("lost its place", 69, WAITS, "    Waits.wake(ctx, job)\n", ""),
     "batch outlives its cancelled job": Fault(
         "goes on although", 69, "engine/lifecycle/transitions.lua", "Dependencies.parent_cancelled(ctx, job.id)", ""
     ),

@@ -82,6 +82,8 @@ def test_every_record_reads_the_same(folder: Folder, cli: Cli, capsys: pytest.Ca
 
 def test_unfinished_jobs_and_schedules_run(cli: Cli, capsys: pytest.CaptureFixture[str]) -> None:
     queue = cli.queue
+    for job in queue.shampoo.ops.jobs(kind="tick", status="queued").entries:
+        queue.shampoo.ops.cancel(job.job_id, "its unique key would make the schedule skip the only tick")
     queue.stop_clock(int(queue.command("GET", queue.key("test-clock"))) + 10_000)
     sample.finish(queue.shampoo, queue.engine.url)
     assert int(capsys.readouterr().out) > 20
