@@ -145,7 +145,11 @@ FAULTS = {
         "waits for its batch", 2, "engine/store/finished.lua", "= Finished.is_batch_read(ctx, batch)", "= false"
     ),
     "forgotten fill": Fault(
-        "created twice", 2, "engine/creation/filling.lua", "= call('HGET', Batches.fill_key(ctx, batch), key)", "= false"
+        "created twice",
+        2,
+        "engine/creation/filling.lua",
+        "= call('HGET', Batches.fill_key(ctx, batch), key)",
+        "= false",
     ),
     "lost step": Fault(
         "runs step", 26, "engine/store/values.lua", "'HSET', key, unpack(entries)", "'HSET', key, 'x', '1 1'"
