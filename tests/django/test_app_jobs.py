@@ -19,7 +19,7 @@ from django.test import modify_settings, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
 from scripts.generate import ROOT
-from shampoo_queue import App
+from shampoo_queue import App, Job
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound
 from shampoo_queue.django.databases import _schemas, get_model
 from tests.django.helpers import Site, commit_without_sending, inside_test_case
@@ -152,6 +152,7 @@ def test_database_without_an_outbox_is_named_with_its_cure(
 def test_job_in_a_replicas_transaction_is_sent_at_its_commit(
     site: Site, app: App, ship: Any, is_installed: bool
 ) -> None:
+    Job().load("cursor")  # a job that was built by hand leaves its cursor in this thread's context
     with (
         nullcontext()
         if is_installed
