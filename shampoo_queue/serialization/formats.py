@@ -34,7 +34,7 @@ class Format:
         if self.has_records:
             value = markers.read_with_markers(self._adapter, text)
         else:
-            value = self._adapter.validate_json(text)
+            value = self._adapter.validator.validate_json(text)  # the adapter's method only adds options
         return zones.restore_zones(value, text) if self._has_times else value
 
     def encode(self, value: object, check: Callable[[Any], None]) -> str:

@@ -34,6 +34,7 @@ from pydantic.alias_generators import to_camel
 
 from shampoo_queue import App, JobFailed
 from shampoo_queue.contract.errors import InvalidArgument, ResultNotStored
+from shampoo_queue.serialization.formats import Format
 from tests.app.helpers import describe, echo_of
 
 pytestmark = pytest.mark.usefixtures("inline")
@@ -426,7 +427,7 @@ def test_simple_signature_is_not_read_back(app: App, monkeypatch: pytest.MonkeyP
     def simple(a: int, b: str | None, c: list[float], d: dict[str, bool]) -> None:
         pass
 
-    monkeypatch.delattr(TypeAdapter, "validate_json")
+    monkeypatch.delattr(Format, "decode")
     assert simple.enqueue(1, None, [0.5], {"k": True}).job_id
 
 
