@@ -28,6 +28,7 @@ from tests.support.servers import Cluster, SentinelTrio, Server, valkey
 ENGINES = ("memory", "embedded", "redis7", "cluster", "sentinel")
 REAL = ("embedded", "redis7")
 INTEGRATION_BACKENDS = ("redis", "redis7", "evalsha", "cluster", "sentinel")
+SLOW_TIMEOUT_SECONDS = 600
 
 # A shell starts background jobs with SIGINT ignored, and our subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -52,8 +53,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Keep every case that is parametrized with Redis, Cluster or Sentinel out of `make test`."""
+    """Keep the cases with Redis, Cluster or Sentinel out of `make test`, and give slow tests time."""
     for item in items:
+        if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT_SECONDS))
         params = item.callspec.params if hasattr(item, "callspec") else {}
         if any(isinstance(value, str) and value in INTEGRATION_BACKENDS for value in params.values()):
             item.add_marker(pytest.mark.integration)

@@ -23,7 +23,7 @@ from tests.support.programs import require
 from tests.support.servers import Server, wait_until
 
 # CI runs these in its wheel step. They download the dependencies.
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.slow
 
 TUTORIAL = "docs/tutorial.md"
 

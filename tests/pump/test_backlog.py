@@ -69,7 +69,7 @@ class PumpProcess:
             "--allow-network",
             "127.0.0.0/8",
             "--lease-seconds",
-            "3",
+            "10",
             "--timeout",
             "5",
             "--grace-seconds",
@@ -127,7 +127,6 @@ def count_events(queue: Queue) -> dict[str, Counter[str]]:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 def test_backlog_survives_restarts_kills_and_bad_hosts(
     queue: Queue, producer: Producer, stack: ExitStack, tmp_path: Path
 ) -> None:

@@ -50,7 +50,6 @@ def attack(port: int, data: bytes) -> socket.socket:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize(("hard_file_limit", "tls"), [(8_192, False), (1_024, False), (1_024, True)])
 def test_valid_calls_succeed_in_bounded_memory(
     queue: Queue, worker: str, tmp_path: Path, hard_file_limit: int, tls: bool

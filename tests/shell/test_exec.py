@@ -490,7 +490,6 @@ def test_frozen_worker_cannot_log_after_its_job_has_moved_on(harness: Harness) -
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)  # masking a gigabyte takes about two minutes on a slow machine
 def test_a_gigabyte_of_output_leaves_memory_level(harness: Harness) -> None:
     def flood(mebibytes: int) -> str:
         return enqueue(harness, f"[os.write(fd, 'é.\\n'.encode() * {MIB // 4}) for fd in (1, 2) * {mebibytes // 2}]")

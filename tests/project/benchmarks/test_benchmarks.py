@@ -25,7 +25,6 @@ def run(benchmark: str, queue: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)  # `startup` starts Python under Valgrind several times
 @pytest.mark.parametrize(
     "benchmark, queue, column",
     [
@@ -77,7 +76,7 @@ def test_batches_benchmark_publishes_each_step(page: Path) -> None:
         "cancel",
         "delete",
     ):
-        assert re.search(rf"{step} \|.* \d+ \|\n", results)
+        assert re.search(rf"{step}( \| +[-\d.,]+){{3}} \| +\d+ \|", results)
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ from tests.worker.helpers import TIMEOUT, Harness, WorkerClock, make_worker
     [
         ("embedded", 400),
         ("redis7", 400),
-        pytest.param("embedded", 10_000, marks=[pytest.mark.slow, pytest.mark.timeout(600)]),
+        pytest.param("embedded", 10_000, marks=pytest.mark.slow),
     ],
     indirect=["engine"],
 )
