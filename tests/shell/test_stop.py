@@ -293,15 +293,17 @@ def test_command_that_dies_on_sigterm_is_not_waited_for(harness: Harness, build_
     "wrapper",
     ["", *(pytest.param(wrapper, marks=pytest.mark.integration) for wrapper in ("timeout 300", "setsid -w"))],
 )
+# Our trap keeps bash alive until its program ends. Without it, the program becomes an orphan, as it does under dash.
+@pytest.mark.parametrize("setup", ["", "trap - TERM;"], ids=["shell stays", "shell dies"])
 def test_command_that_ignores_sigterm_is_killed_at_the_end_of_the_wait(
-    harness: Harness, build_worker: BuildWorker, monkeypatch: pytest.MonkeyPatch, wrapper: str
+    harness: Harness, build_worker: BuildWorker, monkeypatch: pytest.MonkeyPatch, wrapper: str, setup: str
 ) -> None:
     # The child must do this itself, because the worker cannot find a process whose shell has died.
     monkeypatch.setattr("shampoo_queue.worker.pools.processes.SELF_KILL_SECONDS", LONG_WAIT_SECONDS)
     if wrapper:
         require(wrapper.split()[0])
     job_id = harness.create()
-    with harness.run(build_worker(f"{wrapper} {PYTHON} stubborn.py; exit", 2)):
+    with harness.run(build_worker(f"{setup} {wrapper} {PYTHON} stubborn.py; exit", 2)):
         await_start()
         harness.conductor.cancel(job_id)
         await_death()
