@@ -25,7 +25,7 @@ def check_deletions(queue: Queue, ledger: Ledger, now: int) -> None:
 
 
 def _has_run(job: Job) -> bool:
-    return job.attempts > 0 or job.has_used_attempt
+    return job.attempts > 0 or job.has_used_attempt or job.has_restarted
 
 
 def _check_deletion(job: Job, others: list[Job], now: int) -> None:
