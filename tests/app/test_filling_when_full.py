@@ -25,7 +25,8 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
 @contextmanager
 def no_room(queue: Queue, share: float = 1.09) -> Iterator[None]:
     """Have Redis use this share of its `maxmemory`. By default, jobs can still finish, but not fill their batches."""
-    queue.command("SETRANGE", "other data", 100_000_000, "x")
+    # Under EVALSHA, the scripts that a worker loads take about 3 MB. That must stay below 1% of the memory.
+    queue.command("SETRANGE", "other data", 400_000_000, "x")
     used = queue.command("EVAL", "return redis.call('INFO', 'memory'):match('used_memory:(%d+)')", 0)
     queue.command("CONFIG", "SET", "maxmemory", int(int(used) / share))
     try:
