@@ -2,6 +2,7 @@
 
 import asyncio
 import subprocess
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -32,12 +33,14 @@ class Certificates:
         self._openssl(f"req {new_key} -keyout leaf.key -out csr -subj /CN=leaf")
         for name, subject, days in (
             ("valid", f"IP:{HOST}", 2),
-            ("expired", f"IP:{HOST}", -1),
+            ("expired", f"IP:{HOST}", 0),
             ("other-host", "IP:192.0.2.1", 2),
             ("name-only", "DNS:localhost", 2),
         ):
             (folder / "ext").write_text(f"subjectAltName={subject}")
             self._openssl(f"x509 -req -in csr -out {name}.pem -CA ca.pem -CAkey ca.key -days {days} -extfile ext")
+        # Newer OpenSSLs refuse negative days, and a certificate for 0 days is valid until its second ends (RFC 5280).
+        time.sleep(1)
 
     def server_options(self, port: int, name: str = "valid") -> list[str]:
         """Return the options that make a server accept TLS on a port."""
