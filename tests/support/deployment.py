@@ -71,7 +71,14 @@ class SentinelGroup(ConfiguredSentinels):
 
     def await_replicas(self) -> None:
         """Wait until the deployment can survive another kill."""
-        wait_until(lambda: self._find_primary() and self._count_replicas() == 2, "two replicas", RECOVERY_SECONDS)
+        wait_until(lambda: self._find_primary() and self._are_replicas_ready(), "two replicas", RECOVERY_SECONDS)
+
+    def _are_replicas_ready(self) -> bool:
+        # The primary calls a replica online while it still loads the snapshot, and so refuses Sentinel's commands.
+        replicas = (node for node in self.nodes if node is not self.primary)
+        return self._count_replicas() == 2 and all(
+            node.call("INFO", "replication").get("master_link_status") == "up" for node in replicas
+        )
 
     def _find_primary(self) -> bool:
         time.sleep(0.2)  # faster polling would take CPU from the recovery
