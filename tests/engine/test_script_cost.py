@@ -242,6 +242,20 @@ def test_claim_cost_grows_neither_with_grants_nor_with_other_projects(
     assert {name: (small[name], cost) for name, cost in large.items() if cost > small[name] * TOLERANCE} == {}
 
 
+@pytest.mark.parametrize("front", [{}, {"k50": 9}, {"foreign": 0, "alien": 0}], ids=["equals", "urgent", "foreign"])
+def test_turn_does_not_read_every_kind(engine: Engine, tmp_path: Path, front: dict[str, int]) -> None:
+    kinds = [f"k{n}" for n in range(100)]
+    with closing(Queue(engine)) as queue:
+        queue.stop_clock()
+        client = queue.principal("c", "", conductor=True)
+        client.create_many({"kind": kind, "priority": priority} for kind, priority in [*front.items()] * 30)
+        client.create_many({"kind": kind} for kind in kinds * 2)
+        queue.command("DEL", queue.key("metrics_recent"))  # so that the measured call does not have to empty it
+        with metered(queue, tmp_path) as costs:
+            assert len(worker_claim(client, kinds, 30).claims) == 30
+        assert 0 < costs["finish_and_claim elements"] < 30 * len(kinds) / 2
+
+
 @pytest.mark.parametrize("kinds", [["sync"], ["sync", "email"], [""]], ids=["one kind", "two kinds", "any kind"])
 @pytest.mark.integration
 def test_limited_job_costs_the_same_however_many_projects_wait(

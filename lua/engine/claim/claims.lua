@@ -1,9 +1,5 @@
--- Chooses the jobs of one claim. Projects take turns: rotations.lua picks the next project, this module picks which
+-- Chooses the jobs of one claim. Projects take turns: rotations.lua picks the next project, kind_choice.lua picks which
 -- kind of job to take from it, and leases.lua takes the jobs. lua/ENGINE.md follows an example.
---
--- Each turn comes from one kind's rotation, but the project's highest priority goes first. In a turn for `email`, an
--- alert of priority 100 goes before emails of priority 0. Among equal priorities, the turn's own kind goes first, so
--- that 10,000 emails do not hold up a report. A claim that accepts any kind breaks ties by taking the oldest job.
 --
 -- The fields of `chunk`, the state and the result of a claim, under the module that owns them:
 --
@@ -21,6 +17,8 @@
 --                         its workers (see suspects.lua)
 -- rotations.lua
 --   rotations             the rotations that may still have a turn to give
+-- kind_choice.lua
+--   compares_all_kinds    whether the claim has given up on choosing from a project's first kinds
 -- leases.lua
 --   claims                per job: `<job ID> <fence> <attempts> <lease_until> <project>`, which may be followed by
 --                         the fields of `encode_options`. Names are percent-encoded
@@ -37,111 +35,23 @@ local Cascade = require('engine.lifecycle.cascade')
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
+local KindChoice = require('engine.claim.kind_choice')
 local Leases = require('engine.claim.leases')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
-local Reservations = require('engine.scheduling.reservations')
 local Rotations = require('engine.claim.rotations')
 local Subscriptions = require('engine.scheduling.subscriptions')
 local Suspects = require('engine.claim.suspects')
 local Timers = require('engine.lifecycle.timers')
 
-local call = redis.call
+local allowance = KindChoice.allowance
 local int = Codec.int
-local PRIORITY_STEP = Queues.PRIORITY_STEP
 -- The work budget of one call. Each job, queue or project that the claim visits costs about one step.
 local MAX_STEPS = 3 * Limits.chunk_jobs
--- The most kinds that can be limited: Limits.limited_kinds with a concurrency limit, and as many with a rate limit.
-local MAX_LIMITED = 2 * Limits.limited_kinds
 local Claims = {}
 
 local function has_budget(chunk)
   return chunk.steps > 0 and not Leases.is_full(chunk)
-end
-
--- Returns how many jobs of `kind` the project may take in this turn, given the kind's concurrency and rate limits.
-local function allowance(ctx, rotation, project, kind)
-  if not Controls.is_limited(ctx, kind) then
-    return math.huge
-  end
-  if kind == rotation.kind then
-    return Reservations.allowance(ctx, Queues.get(ctx, project, kind))
-  end
-  -- This turn came from another rotation, so the project may not be next in line for `kind`. Leave one free slot for
-  -- each project ahead of it in the rotation of `kind`, even for projects without a worker. For example, with 3 free
-  -- slots, the third project in line may take 1 job.
-  local ahead = call('ZRANK', ctx.prefix .. 'rotation:' .. kind, project) or 0
-  return Controls.capacity(ctx, kind) - ahead
-end
-
--- Whether the claim has found only jobs of a cancelled batch in a queue (see passing.lua).
-local function is_passed(ctx, project, kind)
-  return ctx.batches_due == 0 and Queues.get(ctx, project, kind).is_passed
-end
-
--- The next two functions choose which kind of job to take in a project's turn. They return the kind and its index in
--- the claim spec, or nil if the project has nothing that the caller can take. If other kinds have jobs too, they may
--- also return a maximum score. The claim takes the chosen kind's jobs up to that score, and then chooses again.
-
--- Chooses the kind for a claim that accepts any kind: the one whose next job has the lowest score. If the next email
--- scores 10 and the next report 25, the claim takes the emails that score up to 25.
-local function oldest_kind(ctx, rotation, project)
-  local last_rank = '1'
-  if Controls.has_limits(ctx) or ctx.batches_due == 0 then
-    -- Read enough kinds to find two that can be claimed, even if every limited kind comes first and is at its limit.
-    last_rank = int(MAX_LIMITED + 1)
-  end
-  local kinds = call('ZRANGE', ctx.prefix .. 'kinds:' .. project, '0', last_rank, 'WITHSCORES')
-  local first
-  for n = 1, #kinds, 2 do
-    if allowance(ctx, rotation, project, kinds[n]) > 0 and not is_passed(ctx, project, kinds[n]) then
-      if first then
-        return first, 1, kinds[n + 1]
-      end
-      first = kinds[n]
-    end
-  end
-  if not first and kinds[1] and rotation.kind == '' and ctx.batches_due ~= 0 then
-    -- Limits leave no slot for any of this project's jobs. Park the project, so that later claims skip it when they
-    -- read the rotation that covers all kinds. Claims still reach it through each limited kind's own rotation.
-    Queues.park(ctx, project)
-  end
-  return first, 1
-end
-
--- Chooses the kind whose next job has the highest priority, for a claim that names its kinds. If other kinds have jobs
--- too, the claim takes only the chosen kind's jobs of that priority, and then chooses again.
-local function most_urgent_kind(ctx, chunk, rotation, project)
-  if not chunk.rotations[2] then
-    return not is_passed(ctx, project, rotation.kind) and rotation.kind, rotation.n
-  end
-  local kinds = {}
-  for n, other in ipairs(chunk.rotations) do
-    kinds[n] = other.kind
-  end
-  local best
-  local best_level = math.huge
-  local competitors = 0
-  for n, bound in ipairs(call('ZMSCORE', ctx.prefix .. 'kinds:' .. project, unpack(kinds))) do
-    if bound and not is_passed(ctx, project, kinds[n]) then
-      local other = chunk.rotations[n]
-      local level = math.floor(bound / PRIORITY_STEP) -- the negated priority
-      local is_better = level < best_level or level == best_level and other == rotation
-      local has_room = is_better and ClaimSpec.free(chunk.spec, other.n) > 0
-      if has_room and allowance(ctx, rotation, project, other.kind) > 0 then
-        best = other
-        best_level = level
-      end
-      competitors = competitors + 1
-    end
-  end
-  if not best then
-    return nil
-  end
-  if competitors == 1 then
-    return best.kind, best.n
-  end
-  return best.kind, best.n, int((best_level + 1) * PRIORITY_STEP - 1)
 end
 
 -- Called when the claim is about to use a turn for one kind, say `render`, to take jobs of another, say `email`. If
@@ -164,9 +74,9 @@ end
 local function serve_kind(ctx, chunk, rotation, project, share)
   local kind, n, max_score
   if chunk.is_any_kind then
-    kind, n, max_score = oldest_kind(ctx, rotation, project)
+    kind, n, max_score = KindChoice.oldest(ctx, rotation, project)
   else
-    kind, n, max_score = most_urgent_kind(ctx, chunk, rotation, project)
+    kind, n, max_score = KindChoice.most_urgent(ctx, chunk, rotation, project)
   end
   if not kind then
     return false

@@ -65,7 +65,7 @@ FAULTS = {
     "rare polls": Fault("health check", 1, f"{STATE}.polling.add_poll_jitter", "", lambda seconds: 2 * seconds),
     "eager polls": Fault("is idle, but", 0, f"{STATE}.polling.POLL_SECONDS", "", 2.0),
     "no project turns": Fault("served project", 41, "engine/claim/rotations.lua", "'XX', int(position)", "'NX', 1"),
-    "no kind turns": Fault("served queue", 49, "engine/claim/claims.lua", "and other == rotation", "and false"),
+    "no kind turns": Fault("served queue", 49, "engine/claim/kind_choice.lua", "and other == rotation", "and false"),
     "no reservations": Fault(
         "starves", 1651, "engine/scheduling/reservations.lua", "if Controls.is_paused", "if true or Controls.is_paused"
     ),
