@@ -1,8 +1,9 @@
 """Server cost per job, in instructions and commands."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import batched, cycle, islice
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ HOLDER = "host-7/4242"  # fixed, because its length affects the instruction coun
 BULK_SIZE = 500
 WARM_UP_JOBS = 50
 PROFILE = "bench"
+SHAPES = {"100 projects, 5 kinds": (100, 5), "200 kinds": (1, 200)}
 
 
 class Workload:
@@ -22,6 +24,7 @@ class Workload:
 
     def __init__(self, queue: Shampoo) -> None:
         self._queue = queue
+        self._kinds: Sequence[str] = [JOB["kind"]]
         self._producer = queue.client("producer", holder=HOLDER)
         self._consumer = queue.client("worker", holder=HOLDER)
 
@@ -48,14 +51,15 @@ class Workload:
             self._consumer.job_complete(job_id=claim.job_id, outcome="completed", fence=claim.fence)
 
     def worker_drain(self, jobs: int) -> None:
-        """Drain the queue with 100 async handlers. Raises `BenchmarkError` unless exactly `jobs` jobs ran."""
+        """Drain the queue with 100 async handlers a kind. Raises `BenchmarkError` unless exactly `jobs` jobs ran."""
         worker = Worker()
         handled = []
 
-        @worker.handles(JOB["kind"], concurrency=100, lease_seconds=300)
         async def handle(job: Job) -> None:
             handled.append(job.job_id)
 
+        for kind in self._kinds:
+            worker.handles(kind, concurrency=100, lease_seconds=300)(handle)
         worker.run(self._queue, "worker", holder=HOLDER, burst=True)
         if len(handled) != jobs:
             raise BenchmarkError(f"the worker ran {len(handled)} jobs, expected {jobs}")
@@ -69,6 +73,20 @@ class Workload:
         """Create, claim and complete jobs with three calls each."""
         self.single_create(jobs)
         self.single_claim_complete(jobs)
+
+
+class SpreadWorkload(Workload):
+    """A workload whose bulk calls give each job to the next of many queues."""
+
+    def __init__(self, queue: Shampoo, projects: Sequence[str], kinds: Sequence[str]) -> None:
+        super().__init__(queue)
+        self._kinds = kinds
+        self._jobs = cycle([JOB | {"project": project, "kind": kind} for kind in kinds for project in projects])
+
+    def bulk_create(self, jobs: int, **overrides: Any) -> None:
+        """Create jobs with `create_many`."""
+        for chunk in batched(islice(self._jobs, jobs), BULK_SIZE, strict=False):
+            self._producer.create_many(job | overrides for job in chunk)
 
 
 class Callgrind:
@@ -105,6 +123,14 @@ def run_callgrind(options: Options, snapshot: Path | None = None) -> Iterator[Ca
 
 
 def measure_instructions(options: Options) -> Table:
+    """Measure each operation on one queue, and then whole jobs on many queues."""
+    table = measure_one_queue(options)
+    for label, shape in SHAPES.items():
+        table[f"life_cycle, {label}"] = measure_many_queues(options, *shape)
+    return table
+
+
+def measure_one_queue(options: Options) -> Table:
     """Measure single and batched operations on a small backlog, and then whole jobs at the retention limits."""
     jobs = options.scaled(500)
     with run_callgrind(options) as callgrind, connect(callgrind.server) as queue:
@@ -125,6 +151,26 @@ def measure_instructions(options: Options) -> Table:
         table["life_cycle"] = callgrind.measure(workload.life_cycle, 3 * jobs)
         table["single_life_cycle"] = callgrind.measure(workload.single_life_cycle, jobs)
         return table
+
+
+def measure_many_queues(options: Options, project_count: int, kind_count: int) -> Row:
+    """Measure whole jobs at the retention limits. The profile reaches them on a server without Callgrind."""
+    jobs = options.scaled(500)
+    projects, kinds = [f"project-{n}" for n in range(project_count)], [f"kind-{n}" for n in range(kind_count)]
+    with run_server(options.server) as server, connect(server) as queue:
+        queue.registry.add_principal("producer", conductor=True, grants=projects)
+        queue.registry.add_principal("worker", grants=["*"])
+        limit_retention(queue, jobs)
+        SpreadWorkload(queue, projects, kinds).life_cycle(3 * jobs)
+        server.client.save()
+        with (
+            run_callgrind(options, server.directory / "dump.rdb") as callgrind,
+            # Under Callgrind, one call for 100 queues takes seconds.
+            Shampoo.connect(f"{callgrind.server.url}?socket_timeout=120", profile=PROFILE) as measured,
+        ):
+            workload = SpreadWorkload(measured, projects, kinds)
+            workload.life_cycle(1)  # loads the scripts
+            return callgrind.measure(workload.life_cycle, 2 * jobs)
 
 
 def limit_retention(queue: Shampoo, jobs: int) -> None:
