@@ -118,6 +118,14 @@ def test_readme_runs_twice_on_one_redis(tmp_path: Path, monkeypatch: pytest.Monk
     assert {"explain", "retry", "cancel", "pause"} <= set(commands.split())
 
 
+def test_readme_executor_in_another_language() -> None:
+    require("npm")  # which comes with Node
+    work = find_block("README.md", "sh", heading="Run an executor in another language")
+    job_id = json.loads(run("shampoo call job_create --kind shout --payload hello"))["job_id"]
+    run(f"{work.strip()} --burst")
+    assert json.loads(run(f"shampoo call job_get --job-id {job_id}"))["result"] == '"HELLO"'
+
+
 def test_readme_job_waits_for_its_approval() -> None:
     heading = "Resume a job, and wait for a person"
     Path("refunds.py").write_text(find_block("README.md", "python", heading=heading))
