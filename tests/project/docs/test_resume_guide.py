@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 from collections.abc import Callable
+from datetime import timedelta
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +14,7 @@ from sqlalchemy import create_engine, func, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
 
 from examples import documents
-from shampoo_queue import App, StepFailed, current_job
+from shampoo_queue import App, JobNotFound, StepFailed, current_job
 from shampoo_queue.contract import JobInfo
 from shampoo_queue.sqlalchemy import metadata
 from tests.project.docs.pages import find_block, find_blocks
@@ -20,6 +22,7 @@ from tests.project.docs.pages import find_block, find_blocks
 pytestmark = pytest.mark.second_run
 
 GUIDE, RULES = "docs/how-to/resume.md", "docs/reference/steps.md"
+DAY = 86_400
 
 
 def run_example(source: str, app: App | None = None, /, **names: Any) -> JobInfo:
@@ -48,6 +51,16 @@ def test_agent_takes_any_answer_of_the_inbox(answer: Any, result: str) -> None:
         worker.drain()
         handle.send("approval", answer)
         assert handle.result() == result
+
+
+def test_agent_has_an_attempt_left_after_a_crash() -> None:
+    agent: dict[str, Any] = {"__name__": "agent"}
+    exec(find_block(GUIDE, "python", title="agent.py").replace("sleep(1)", "sleep(0)"), agent)
+    with agent["app"].testing() as worker:
+        handle = agent["research"].enqueue("tea")
+        assert agent["app"].client.job_claim(kind="research")  # by a worker that then dies
+        worker.drain(301)
+        assert handle.info().waiting_for == "approval"
 
 
 @pytest.mark.parametrize("answer,result", [(True, "words: 2, pages: 1"), (False, "rejected"), ("no", "rejected")])
@@ -106,6 +119,65 @@ def test_retries_come_before_the_fallback(failures: int, draft: str) -> None:
     names = {"ask_second_model": lambda _topic: "second", "book_room": booked.append, "charge_card": str}
     assert run_example(retries + fallback, topic="tea", call_model=call_model, **names).status == "completed"
     assert (len(calls), booked) == (3, [draft])
+
+
+@pytest.mark.parametrize(("answered_on_day", "reminders"), [(0, 0), (2, 1), (4, 2)])
+def test_reminders_stop_with_the_answer(answered_on_day: int, reminders: int) -> None:
+    app, sent = App(), list[str]()
+    names: dict[str, Any] = {**globals(), "app": app, "send_reminder": sent.append}
+    names |= {"JobNotFound": JobNotFound, "timedelta": timedelta}
+    exec(find_block(GUIDE, "python", heading="Remind the approver"), names)
+    with app.testing(interrupt=True) as worker:
+        handle = names["expense"].enqueue()
+        worker.drain(answered_on_day * DAY + 1)
+        handle.send("approval", True)
+        names["remind"].enqueue("00000000-0000-4000-8000-000000000000", "approval")  # as if retention had deleted it
+        assert {job.status for job in worker.drain()} == {"completed"}
+        assert (handle.result(), sent) == (True, [handle.job_id] * reminders)
+
+
+@pytest.mark.parametrize(("old_limit", "payments"), [(50, [5, 70]), (100, [80, 5, 70])], ids=["kept", "edited"])
+def test_declined_refund_stays_unpaid_only_if_its_job_keeps_the_old_code(old_limit: int, payments: list[int]) -> None:
+    app, paid, is_deployed = App(), list[int](), False
+
+    def handle_requests(limit: int) -> None:
+        job = current_job()
+        limit = limit if is_deployed else 50
+        for turn in count():
+            dollars = job.receive(f"request {turn}")
+            if dollars <= limit or job.receive(f"approval {turn}") is True:
+                job.step(f"pay {turn}", paid.append, dollars)
+
+    names: dict[str, Any] = {"__name__": "shop", "app": app, "handle_requests": handle_requests}
+    source = find_block(GUIDE, "python", heading="Change the code of a job that is under way")
+    exec(source.replace("limit=50", f"limit={old_limit}"), names)
+    with app.testing() as worker:
+        old = names["old_refunds"].enqueue()
+        old.send("request 0", 80)
+        old.send("approval 0", False)
+        worker.drain()
+        is_deployed = True
+        names["refunds"].handle(old.job_id).send("request 1", 5)
+        worker.drain()
+        names["refunds"].enqueue().send("request 0", 70)
+        worker.drain()
+    assert paid == payments
+
+
+@pytest.mark.parametrize(("rows", "status"), [(4, "completed"), (5, "failed")])
+def test_loop_with_a_cursor_shares_five_attempts_between_its_rows(rows: int, status: str) -> None:
+    tried: set[int] = set()
+
+    def read_rows(after: int) -> list[Order]:
+        return [Order(id=number + 1) for number in range(after, rows)]
+
+    def fail_once(row: Order) -> None:
+        if row.id not in tried:
+            tried.add(row.id)
+            raise ConnectionError
+
+    source = find_block(GUIDE, "python", heading="Save a cursor")
+    assert run_example(source, read_rows=read_rows, import_row=fail_once).status == status
 
 
 def test_timeout_of_receive_serves_as_a_sleep_that_outlasts_a_time_limit() -> None:
