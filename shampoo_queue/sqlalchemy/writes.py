@@ -40,11 +40,11 @@ def _after_begin(session: Session, _transaction: SessionTransaction, connection:
 
 # The session's own events miss its bulk methods, and the statements on `session.connection()`.
 @event.listens_for(sa.Engine, "after_cursor_execute")
-def _after_cursor_execute(connection: sa.Connection, _cursor: Any, statement: str, *_: Any) -> None:
+def _after_cursor_execute(connection: sa.Connection, cursor: Any, statement: object, *_: Any) -> None:
     session = _sessions[connection]() if connection in _sessions else None
     if session is None or (transaction := session.get_transaction()) is None or transaction in _written:
         return
-    if _WRITE.match(statement) and _is_uncommitted(connection):
+    if _is_write(statement, cursor) and _is_uncommitted(connection):
         savepoints = _written[transaction] = WeakSet()
         inner = session.get_nested_transaction()
         while inner and inner.parent:
@@ -57,6 +57,14 @@ def _after_soft_rollback(session: Session, previous_transaction: SessionTransact
     transaction = session.get_transaction()
     if transaction and previous_transaction in _written.get(transaction, ()):
         del _written[transaction]
+
+
+def _is_write(statement: object, cursor: Any) -> bool:
+    """For a statement that psycopg has composed, go by the server's reply, such as ``UPDATE 1``."""
+    if isinstance(statement, str):
+        return bool(_WRITE.match(statement))
+    driver_cursor = getattr(cursor, "_cursor", cursor)  # under asyncio, SQLAlchemy wraps it
+    return bool(_WRITE.match(str(getattr(driver_cursor, "statusmessage", ""))))
 
 
 def _is_uncommitted(connection: sa.Connection) -> bool:

@@ -127,3 +127,39 @@ def test_refusal_fails_a_job_without_a_retry(connected: App, form: str) -> None:
     connected.run(burst=True)
     job = handle.info()
     assert (job.status, job.attempts, job.steps, "still open" in str(job.reason)) == ("failed", 1, [], True)
+
+
+@pytest.mark.parametrize("form", ["plain", "step", "client", "task group", "caught", "missing job"])
+def test_deleted_results_fail_a_job_without_a_retry_unless_it_catches_that(
+    connected: App, queue: Queue, form: str
+) -> None:
+    batch = connected.batch_handle(complete_in_reverse(connected, ["1", "2"]))
+    set_retention(queue, keep_jobs=1)
+    prune_jobs(queue)
+
+    async def read() -> None:
+        await anext(batch.aresults())
+
+    async def read_in_group() -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(read())
+
+    @connected.job(backoff=[0], max_attempts=2)
+    def total() -> None:
+        job = current_job()
+        if form == "step":
+            job.step("total", sum, batch.results())
+        elif form == "client":
+            job.client.batch_results(batch.batch_id)
+        elif form == "missing job":
+            job.client.job(batch.batch_id)
+        else:
+            with suppress(*[JobNotFound] * (form == "caught")):
+                sum(batch.results())
+
+    atotal = connected.job(kind="atotal", backoff=[0], max_attempts=2)(read_in_group)
+    handle = (atotal if form == "task group" else total).enqueue()
+    connected.run(burst=True)
+    job = handle.info()
+    expected = {"caught": ("completed", 1, False), "missing job": ("failed", 2, False)}.get(form, ("failed", 1, True))
+    assert (job.status, job.attempts, any("--from-start" in error.detail for error in job.errors)) == expected

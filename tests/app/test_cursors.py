@@ -94,6 +94,28 @@ def test_load_that_is_too_early_is_cured_by_moving_it_down_and_a_retry(app: App)
     assert calls == ["log in", 0, 1, 2]
 
 
+def test_cursor_that_rereads_rows_is_cured_by_dropping_it_and_a_retry(app: App) -> None:
+    mails: list[int] = []
+    has_cursor = True
+
+    @app.job
+    def work() -> None:
+        job = current_job()
+        since = job.load("since", 0) if has_cursor else 0
+        for row, changed_at in enumerate([10, 20, 20, 30]):
+            if changed_at >= since:
+                job.step(f"mail {row}", mails.append, row)
+                job.save("since", changed_at)
+
+    with app.testing() as worker:
+        handle = work.enqueue()
+        assert str(worker.drain()[0].reason).endswith("already identifies its row, drop the cursor and retry")
+        has_cursor = False
+        app.client.retry(handle.job_id)
+        handle.result()
+    assert mails == [0, 1, 2, 3]
+
+
 def count(job: Job) -> None:
     job.save("tokens", job.load("tokens", 0) + 1)
 

@@ -90,11 +90,12 @@ def fill_values(job: Job) -> None:
         (lambda job: job.save("x", {1}), "plain JSON"),
         (fill_values, "store large data elsewhere"),
         (lambda job: job.receive("x" * 1000), "name is longer than"),
+        (lambda job: job.receive("x", float("nan")), "timeout must be a number from 0 to"),
         (lambda job: job.receive("x", timedelta(days=400)), "timeout must be a number from 0 to"),
         (lambda job: asyncio.run(job.asave("x", "x" * 2**20)), "store it elsewhere"),
         (lambda job: asyncio.run(job.areceive("x", timedelta(days=400))), "timeout must be a number from 0 to"),
     ],
-    ids=range(12),
+    ids=range(13),
 )
 def test_call_past_a_limit_fails_without_a_retry(app: App, call: Callable[[Job], Any], problem: str) -> None:
     job = run(app, lambda: call(current_job()), max_attempts=3)
@@ -203,3 +204,19 @@ def test_kind_delay_holds_back_only_its_kind(app: App) -> None:
         assert calls == ["first", "other"]
         worker.drain()
     assert calls == ["first", "other", "second", "first"]
+
+
+@pytest.mark.parametrize("timeout", [-0.001, -(10**12), timedelta(seconds=-5)], ids=str)
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("messages", [[], ["paid"]], ids=["no message", "message"])
+def test_negative_timeout_counts_as_zero(app: App, timeout: Any, is_async: bool, messages: list[str]) -> None:
+    def hold_seat() -> bool:
+        job = current_job()
+        try:
+            asyncio.run(job.areceive("paid", timeout)) if is_async else job.receive("paid", timeout)
+        except TimeoutError:
+            return False
+        return True
+
+    job = run(app, hold_seat, *messages)
+    assert (job.status, job.attempts, job.result) == ("completed", 1, "true" if messages else "false")

@@ -11,12 +11,15 @@ from typing import Any
 
 import pytest
 import sqlalchemy as sa
+from psycopg import sql
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from scripts.generate import ROOT
-from shampoo_queue import App, current_job
+from shampoo_queue import App, StepFailed, current_job
 from tests.project.docs.pages import find_block
+from tests.support.postgres import run_postgres
+from tests.support.servers import HOST
 
 pytestmark = pytest.mark.second_run
 
@@ -79,8 +82,8 @@ def run(function: Callable[[], Any]) -> tuple[str, int, bool]:
     return job.status, job.attempts, "open transaction" in str(job.reason)
 
 
-def execute(sql: str) -> Callable[[Session], object]:
-    return lambda session: session.execute(sa.text(sql))
+def execute(statement: str) -> Callable[[Session], object]:
+    return lambda session: session.execute(sa.text(statement))
 
 
 def chain(*uses: Callable[[Session], object]) -> Callable[[Session], object]:
@@ -193,6 +196,88 @@ def test_session_counts_in_a_thread_that_the_job_has_started(engine: sa.Engine, 
             thread.submit(book).result()
 
     assert run(work) == REFUSED
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(("rolls_back", "outcome", "ids"), [(True, ALLOWED, [1, 2, 4]), (False, REFUSED, [1, 2])])
+def test_error_of_a_try_step_is_stored_before_the_job_rolls_back(
+    engine: sa.Engine, is_async: bool, rolls_back: bool, outcome: tuple[str, int, bool], ids: list[int]
+) -> None:
+    def book(session: Session, number: int) -> None:
+        session.add(Item(id=number))
+        session.flush()
+        if number == 3:
+            raise ValueError("declined")
+        session.commit()
+
+    async def work() -> None:
+        job = current_job()
+        with Session(engine) as session:
+            for number in (2, 3, 4):
+                try:
+                    await job.atry_step(f"book {number}", book, session, number)
+                except StepFailed:
+                    session.rollback() if rolls_back else None
+
+    def work_blocking() -> None:
+        with Session(engine) as session:
+            for number in (2, 3, 4):
+                try:
+                    current_job().try_step(f"book {number}", book, session, number)
+                except StepFailed:
+                    session.rollback() if rolls_back else None
+
+    assert run(work if is_async else work_blocking) == outcome
+    with Session(engine) as session:
+        assert session.scalars(sa.select(Item.id)).all() == ids
+
+
+def test_result_of_a_try_step_needs_its_commit(engine: sa.Engine) -> None:
+    def work() -> None:
+        with Session(engine) as session:
+            current_job().try_step("book", write, session)
+
+    async def awork() -> None:
+        with Session(engine) as session:
+            await current_job().atry_step("book", write, session)
+
+    assert run(work) == run(awork) == REFUSED
+
+
+@pytest.fixture(scope="module")
+def postgres_url() -> Iterator[str]:
+    with run_postgres("site") as port:
+        url = f"postgresql+psycopg://site@{HOST}:{port}/postgres"
+        Base.metadata.create_all(sa.create_engine(url, poolclass=sa.NullPool))
+        yield url
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("statement", "rows", "outcome"),
+    [
+        (sql.SQL("SELECT count(*) FROM {}").format(sql.Identifier("items")), (), ALLOWED),
+        (sql.SQL("DELETE FROM {}").format(sql.Identifier("items")), (), REFUSED),
+        (sql.SQL("INSERT INTO items VALUES (%s, '') RETURNING id"), (2,), REFUSED),
+        (sql.SQL("INSERT INTO items VALUES (%s, '')"), [(2,), (3,)], REFUSED),
+        (b"UPDATE items SET name = 'new'", (), REFUSED),
+    ],
+    ids=["read", "delete", "returning", "many", "bytes"],
+)
+def test_statement_that_is_no_str_counts_if_it_writes(
+    postgres_url: str, statement: Any, rows: Any, outcome: tuple[str, int, bool]
+) -> None:
+    def work() -> None:
+        with Session(sa.create_engine(postgres_url, poolclass=sa.NullPool)) as session:
+            session.connection().exec_driver_sql(statement, rows)
+            current_job().save("cursor", 1)
+
+    async def awork() -> None:
+        async with AsyncSession(create_async_engine(postgres_url, poolclass=sa.NullPool)) as session:
+            await (await session.connection()).exec_driver_sql(statement, rows)
+            await current_job().asave("cursor", 1)
+
+    assert run(work) == run(awork) == outcome
 
 
 def test_transaction_that_a_test_has_begun_does_not_count(engine: sa.Engine) -> None:

@@ -1,6 +1,7 @@
 """Handlers whose steps fail. Each notes its `Job.attempts` in a file, so that a handler process can too."""
 
 from pathlib import Path
+from uuid import uuid4
 
 from shampoo_queue.worker import Job
 
@@ -26,3 +27,14 @@ def run_agent(job: Job) -> None:
 async def arun_agent(job: Job) -> None:
     for number in range(STEPS):
         await job.astep(f"turn {number}", call_model, job, number)
+
+
+def take_turn(job: Job) -> int:
+    """Store a step that no other run has, and return the attempt that this run then counts as."""
+    job.step(uuid4().hex, str)
+    return job.attempts
+
+
+async def atake_turn(job: Job) -> int:
+    await job.astep(uuid4().hex, str)
+    return job.attempts

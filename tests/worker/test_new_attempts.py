@@ -1,14 +1,17 @@
 """A retry that gets further becomes the first attempt: in each pool, over HTTP, and for the worker's own limits."""
 
+import asyncio
 from contextlib import nullcontext
+from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from shampoo_queue.contract import AttemptError
 from shampoo_queue.worker import Job, Worker
 from tests.worker import flaky
-from tests.worker.helpers import Harness
+from tests.worker.helpers import Harness, WorkerClock, each_pool
 
 pytestmark = pytest.mark.second_run
 
@@ -40,6 +43,45 @@ def test_job_outlasts_more_errors_than_its_handler_has_attempts(
     assert ends == [("released", 1)] * flaky.STEPS + [("completed", 1)]
     assert (tmp_path / "failed").read_text() == "1" * flaky.STEPS
     assert [error.attempt for error in job.errors] == [1] * flaky.STEPS
+
+
+@each_pool
+@pytest.mark.parametrize(
+    ("errors", "attempts"),
+    [(["ConnectionError", "TimeLimitExceeded"], 3), (["TimeLimitExceeded", "TimeoutError"], 1)],
+    ids=["time limit", "other error"],
+)
+def test_last_error_decides_whether_the_attempts_start_again(
+    harness: Harness, pool: Any, errors: list[str], attempts: int
+) -> None:
+    job_id = harness.create()
+    for error in errors:
+        harness.client.release(harness.client.job_claim(), error=AttemptError(error, "as a worker reports it"))
+    worker = Worker()
+    worker.handles("k", runs_in=pool)(flaky.atake_turn if pool == "async" else flaky.take_turn)
+    harness.burst(worker)
+    job = harness.job(job_id)
+    assert (job.attempts, job.result) == (attempts, str(attempts))
+
+
+def test_time_limit_ends_an_endless_loop_of_steps(harness: Harness, worker_clock: WorkerClock) -> None:
+    runs: list[int] = []
+
+    async def converse(job: Job) -> None:
+        runs.append(job.attempts)
+        assert len(runs) < 9
+        for turn in count():
+            await job.astep(f"turn {turn}", str)
+            if turn == len(runs):
+                worker_clock.advance(11)
+                await asyncio.Event().wait()
+
+    job_id = harness.create()
+    worker = Worker()
+    worker.handles("k", time_limit=10, attempts=3, backoff=[0], no_retry_on=[AssertionError])(converse)
+    harness.burst(worker)
+    job = harness.job(job_id)
+    assert (job.status, runs, len(job.steps)) == ("failed", [1, 2, 3], 4)
 
 
 def test_backoff_starts_again(harness: Harness) -> None:
