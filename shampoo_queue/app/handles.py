@@ -16,7 +16,7 @@ from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import is_number
 from shampoo_queue.operations.jobs.values import Message, send_text
 from shampoo_queue.operations.jobs.waiting import result_json
-from shampoo_queue.util.django_state import asend_after_commit, send_after_commit
+from shampoo_queue.transactions.current import asend_after_commit, send_after_commit
 from shampoo_queue.worker.invoke import find_running_job
 
 log = logging.getLogger("shampoo_queue")

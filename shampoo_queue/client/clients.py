@@ -12,7 +12,7 @@ from shampoo_queue.operations.jobs import bulk, claims, creation, logs, values, 
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.scope import list_grants
 from shampoo_queue.storage.protocol import Operation
-from shampoo_queue.util.django_state import asend_after_commit, send_after_commit
+from shampoo_queue.transactions.current import asend_after_commit, send_after_commit
 
 
 class _ClientMethods[Execute]:

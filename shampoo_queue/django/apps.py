@@ -14,11 +14,11 @@ from shampoo_queue.app.django_tests import is_under_test
 from shampoo_queue.client.environment import LOCAL_SCHEMES, read_url
 from shampoo_queue.django.backend import ShampooBackend
 from shampoo_queue.django.compat import DJANGO_API
-from shampoo_queue.django.databases import APP_NAME, find_layout
 from shampoo_queue.django.discovery import list_tasks
 from shampoo_queue.django.execution import set_up_django
-from shampoo_queue.django.outbox_table import DjangoTable
 from shampoo_queue.django.policies import get_task_options, list_task_options
+from shampoo_queue.outbox.django.table import DjangoTable
+from shampoo_queue.transactions.django_databases import APP_NAME, find_layout
 
 # SQLite transaction modes that take the write lock at BEGIN, and wait if it is held. In the default mode, a transaction
 # that reads and then writes can fail at once with "database is locked".

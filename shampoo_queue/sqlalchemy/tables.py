@@ -157,18 +157,6 @@ class SqlTable:
         return count
 
 
-def has_autocommit(connection: sa.Connection) -> bool:
-    """Return whether a connection commits each statement by itself."""
-    if connection.dialect.name == "sqlite":
-        driver: Any = connection.connection.driver_connection
-        with suppress(connection.dialect.loaded_dbapi.ProgrammingError):  # only its own thread may ask
-            if getattr(getattr(driver, "_conn", driver), "autocommit", None) is True:  # aiosqlite wraps the connection
-                return True
-        if driver.in_transaction:  # an application that sends BEGIN itself has turned the driver's own off
-            return False
-    return connection.dialect.detect_autocommit_setting(connection.connection)
-
-
 # Building a statement and its cache key costs SQLAlchemy more than running it, so each is built once.
 @lru_cache
 def _build_clock(dialect: str, seconds: int) -> Any:

@@ -14,7 +14,8 @@ from shampoo_queue.outbox.outbox import CREATE_TABLES, Outbox
 from shampoo_queue.outbox.shipment import Shipment
 from shampoo_queue.sqlalchemy.endings import choose_offload, follow_session
 from shampoo_queue.sqlalchemy.store import SqlStore
-from shampoo_queue.sqlalchemy.tables import OUTBOX, SqlTable, has_autocommit
+from shampoo_queue.sqlalchemy.tables import OUTBOX, SqlTable
+from shampoo_queue.transactions.sessions import has_autocommit
 
 _A_WRITE = OUTBOX.update()  # for which a routing session gives its primary
 

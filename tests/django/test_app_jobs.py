@@ -21,7 +21,8 @@ from django.test.utils import setup_test_environment, teardown_test_environment
 from scripts.generate import ROOT
 from shampoo_queue import App, Job
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound
-from shampoo_queue.django.databases import _schemas, get_model
+from shampoo_queue.outbox.django.table import _schemas
+from shampoo_queue.transactions.django_databases import get_model
 from tests.django.helpers import Site, commit_without_sending, inside_test_case
 
 pytestmark = pytest.mark.usefixtures("databases")

@@ -15,8 +15,8 @@ from django.test.utils import CaptureQueriesContext, setup_test_environment, tea
 
 from scripts.generate import ROOT
 from shampoo_queue import App, JobFailed
-from shampoo_queue.django.databases import get_model
-from shampoo_queue.django.outbox_table import DjangoTable
+from shampoo_queue.outbox.django.table import DjangoTable
+from shampoo_queue.transactions.django_databases import get_model
 from tests.django.helpers import Site
 from tests.project.docs.pages import find_block
 from tests.support.queue import Queue

@@ -30,7 +30,7 @@ from scripts.generate import ROOT
 from shampoo_queue import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.django.compat import DJANGO_API
-from shampoo_queue.django.databases import get_model
+from shampoo_queue.transactions.django_databases import get_model
 from tests.django.helpers import ALIASES, Site, api, backends, commit_without_sending
 from tests.support.servers import Server, valkey, wait_until
 
@@ -521,7 +521,7 @@ def test_row_of_a_tenants_request_goes_where_the_sweeps_read(site: Site, has_own
         closing(connection),
         override_settings(DATABASE_ROUTERS=[router]),
         patch.object(connection, "tenant", "acme", create=True),
-        patch.dict("shampoo_queue.django.databases._schemas", clear=True),
+        patch.dict("shampoo_queue.outbox.django.table._schemas", clear=True),
     ):
         with transaction.atomic():
             sent = site.tasks.echo.enqueue()

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from shampoo_queue.util.django_state import TransactionIsOpen
+from shampoo_queue.transactions.errors import TransactionIsOpen
 from shampoo_queue.worker.decisions.exceptions import Defer, Fail, Lost, Suspended, flatten_group, mark_implicit
 from shampoo_queue.worker.resume.errors import BatchFailed, StepFailed
 from shampoo_queue.worker.resume.run import Run

@@ -9,8 +9,8 @@ from django.core.management.base import BaseCommand, CommandError
 
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.django.apps import list_backends
-from shampoo_queue.django.outbox_table import list_tables
 from shampoo_queue.outbox import table
+from shampoo_queue.outbox.django.table import list_tables
 
 
 class Command(BaseCommand):

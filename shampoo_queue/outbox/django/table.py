@@ -10,13 +10,23 @@ from django.db import DatabaseError, connections, transaction
 from django.db.models import Case, QuerySet, When
 from django.db.models.functions import Length, Now
 
-from shampoo_queue.django.databases import call_unpooled, find_layout, find_schema, get_model
-from shampoo_queue.outbox.table import PAGE_ROWS, SMALL_JOB_SIZE, WITHOUT_FLUSH, Row, Table, by_primary_key, describe
+from shampoo_queue.outbox.table import (
+    FIND_SCHEMA,
+    PAGE_ROWS,
+    SMALL_JOB_SIZE,
+    WITHOUT_FLUSH,
+    Row,
+    Table,
+    by_primary_key,
+    describe,
+)
 from shampoo_queue.storage.protocol import split_chunks
+from shampoo_queue.transactions.django_databases import call_apart, call_unpooled, find_layout, get_model
 from shampoo_queue.util.safe_logger import SafeLogger
 
 # With Django's default logging and `DEBUG = False`, only this logger mails `ADMINS`, and only ours reaches stderr.
 admin_log = SafeLogger("django.tasks")
+_schemas: dict[tuple[object, ...], str] = {}
 
 
 class DjangoTable:
@@ -126,6 +136,26 @@ class DjangoTable:
             yield _query_rows(self.name).all()
         if commits and not (connection.in_atomic_block or connection.get_autocommit()):
             connection.commit()
+
+
+def find_schema(alias: str) -> str | None:
+    """Return the schema in which a new connection to a PostgreSQL database finds the outbox, if it does."""
+    key = tuple(connections[alias].settings_dict[name] for name in ("HOST", "PORT", "NAME", "USER"))
+    if (alias, key) not in _schemas:
+        is_like_new, schema = _query_schema(alias)
+        if not is_like_new:
+            _, schema = call_apart(lambda: _query_schema(alias))
+        if schema is None:
+            return None
+        _schemas[alias, key] = schema
+    return _schemas[alias, key]
+
+
+def _query_schema(alias: str) -> tuple[bool, str | None]:
+    with connections[alias].cursor() as cursor:
+        cursor.execute(FIND_SCHEMA)
+        is_like_new, schema, _only = cursor.fetchone()
+    return is_like_new, schema
 
 
 # Building a query costs Django more than running it, so their common parts are built once.

@@ -9,8 +9,7 @@ import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction
 
-from shampoo_queue.sqlalchemy.tables import has_autocommit
-from shampoo_queue.worker.resume.transactions import note_session
+from shampoo_queue.transactions.sessions import has_autocommit, note_session
 
 _WRITE = re.compile(
     r"""

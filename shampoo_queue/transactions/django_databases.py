@@ -13,8 +13,6 @@ from typing import Any, NamedTuple
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, Error, connections, router
 
-from shampoo_queue.outbox.table import FIND_SCHEMA
-
 APP_NAME = "shampoo_queue.django"
 NO_DATABASE = "django.db.backends.dummy"
 ROUTER_SAMPLES = 32  # for each model, because a router may choose among its replicas at random
@@ -29,7 +27,6 @@ class Layout(NamedTuple):
 
 
 _layout: tuple[object, Layout] | None = None  # with the routers and aliases that it was found for
-_schemas: dict[tuple[object, ...], str] = {}
 
 
 def get_model(name: str = "OutboxRow") -> Any:
@@ -42,7 +39,7 @@ def find_layout() -> Layout:
     global _layout
     setup = (list(router.routers), list(connections.settings), apps.ready, apps.ready and apps.is_installed(APP_NAME))
     if _layout is None or _layout[0] != setup:
-        _layout = setup, _call_apart(_ask_routers) if router.routers else _ask_routers()
+        _layout = setup, call_apart(_ask_routers) if router.routers else _ask_routers()
     return _layout[1]
 
 
@@ -67,26 +64,6 @@ def _sample(route: Callable[[Any], str]) -> set[str]:
     return aliases
 
 
-def find_schema(alias: str) -> str | None:
-    """Return the schema in which a new connection to a PostgreSQL database finds the outbox, if it does."""
-    key = tuple(connections[alias].settings_dict[name] for name in ("HOST", "PORT", "NAME", "USER"))
-    if (alias, key) not in _schemas:
-        is_like_new, schema = _query_schema(alias)
-        if not is_like_new:
-            _, schema = _call_apart(lambda: _query_schema(alias))
-        if schema is None:
-            return None
-        _schemas[alias, key] = schema
-    return _schemas[alias, key]
-
-
-def _query_schema(alias: str) -> tuple[bool, str | None]:
-    with connections[alias].cursor() as cursor:
-        cursor.execute(FIND_SCHEMA)
-        is_like_new, schema, _only = cursor.fetchone()
-    return is_like_new, schema
-
-
 def call_unpooled[T](function: Callable[[], T]) -> T:
     """Call a function with connections that are closed afterwards. Needs a thread of its own.
 
@@ -103,6 +80,7 @@ def call_unpooled[T](function: Callable[[], T]) -> T:
             connections.close_all()
 
 
-def _call_apart[T](function: Callable[[], T]) -> T:
+def call_apart[T](function: Callable[[], T]) -> T:
+    """Call a function in a new thread, which has no request."""
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(Context().run, call_unpooled, function).result()

@@ -1,0 +1,1 @@
+"""The outbox for Django. It also serves a site that has not installed our app."""
