@@ -1,5 +1,6 @@
 """The Makefile's own checks."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -50,6 +51,22 @@ def test_ceilings_and_warnings(
     assert "install --prefer-binary" in commands
     assert ("-c tests/constraints.txt" in commands) == has_ceilings
     assert ("-W default" not in commands) == is_strict
+
+
+@pytest.mark.parametrize(
+    "arguments, selection",
+    [
+        ("test", ["not integration and not slow and not costly"]),
+        ("test COSTLY=1", ["not integration and not slow"]),
+        ("test-newest", ["not integration and not slow"]),
+        ("test-integration", ["integration and not slow"]),
+        ("test-all", []),
+    ],
+)
+def test_only_the_quick_run_leaves_out_costly_tests(tmp_path: Path, arguments: str, selection: list[str]) -> None:
+    commands = list_commands(create_venv(tmp_path, 15), *arguments.split())
+    (pytest_command,) = re.findall("-m pytest .*", commands)
+    assert re.findall('-m "(.*)"', pytest_command) == selection
 
 
 def test_changed_ceilings_reinstall(tmp_path: Path) -> None:

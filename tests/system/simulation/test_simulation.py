@@ -188,7 +188,12 @@ def scripts(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize(
-    "seed", [*SEEDS_THAT_FOUND_BUGS, *map(integration, [*SEEDS_THAT_CORRECTED_CHECKS, *OTHER_SEEDS])]
+    "seed",
+    [
+        SEEDS_THAT_FOUND_BUGS[0],
+        *(pytest.param(seed, marks=pytest.mark.costly) for seed in SEEDS_THAT_FOUND_BUGS[1:]),
+        *map(integration, [*SEEDS_THAT_CORRECTED_CHECKS, *OTHER_SEEDS]),
+    ],
 )
 def test_seed_passes(engine: Engine, scripts: Path, seed: int) -> None:
     report = run_seed(engine.url, scripts, seed)
