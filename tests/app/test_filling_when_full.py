@@ -18,6 +18,7 @@ from tests.support.servers import Server, valkey
 @pytest.fixture(params=["functions", "evalsha"])
 def engine(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Engine]:
     monkeypatch.setenv("SHAMPOO_SCRIPTING", request.param)
+    monkeypatch.setenv("SHAMPOO_RETRY_SECONDS", "0")  # over HTTP, a full Redis looks like an outage
     with Server(valkey(), tmp_path) as server:
         yield Engine("valkey", server.url, server.stop)
 

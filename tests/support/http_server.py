@@ -1,5 +1,6 @@
 """The real HTTP server on a background thread, and a client that can send it arbitrary bytes."""
 
+import asyncio
 import json
 import socket
 import sys
@@ -8,6 +9,7 @@ from collections.abc import Mapping
 from concurrent.futures import Future
 from contextlib import ExitStack
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import IO, TYPE_CHECKING, Any, Self
 from unittest.mock import AsyncMock, patch
 
@@ -15,6 +17,9 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
 TIMEOUT_SECONDS = 60.0
+
+# uvicorn sleeps for 0.1 s between its checks for a stop, and again while it stops. That is longer than most tests take.
+_HURRIED_ASYNCIO = SimpleNamespace(**vars(asyncio) | {"sleep": lambda seconds: asyncio.sleep(seconds / 10)})
 
 Headers = Mapping[str, str] | list[tuple[str, str]] | None
 
@@ -55,6 +60,7 @@ class RunningServer:
         from shampoo_queue.server.run import Server, bind, create_app
         from shampoo_queue.server.service import ServerConfig, ToolService
 
+        patch("uvicorn.server.asyncio", _HURRIED_ASYNCIO).start()
         options.setdefault("grace_seconds", TIMEOUT_SECONDS)
         options.setdefault("anonymous_per_second", 1_000_000)
         config = ServerConfig(port=0, **options)

@@ -72,13 +72,15 @@ def wait_until(done: Callable[[], bool], what: str, timeout: float = STARTUP) ->
     """Poll until `done` returns true, ignoring connection and server errors. Raises `TimeoutError`."""
     deadline = time.monotonic() + timeout
     error: Exception | None = None
+    pause = 0.002
     while time.monotonic() < deadline:
         try:
             if done():
                 return
         except (RedisError, OSError) as caught:
             error = caught
-        time.sleep(0.02)
+        time.sleep(pause)
+        pause = min(pause * 1.5, 0.02)
     raise TimeoutError(f"not within {timeout:g} s: {what}") from error
 
 
@@ -120,6 +122,9 @@ class Server(_Managed):
         self.options, self._parent, self._can_change_port = options, folder.resolve(), port is None
         self._configured = False
         self._process: subprocess.Popen[bytes] | None = None
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()  # nothing reads its data afterwards, and it takes 0.1 s to notice SIGTERM
 
     @property
     def folder(self) -> Path:
