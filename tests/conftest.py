@@ -6,8 +6,9 @@ import secrets
 import shutil
 import signal
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing
+from multiprocessing.context import ForkServerContext
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from opentelemetry.sdk.trace.id_generator import RandomIdGenerator
 
 from shampoo_queue import Shampoo
 from shampoo_queue.util import trace as spans
+from tests.support.forkserver import start_forkserver
 from tests.support.programs import require
 from tests.support.queue import Clock, Engine, Queue, copy_scripts_with_clock
 from tests.support.servers import Cluster, SentinelTrio, Server, valkey
@@ -41,6 +43,16 @@ if _soft_limit < 1024 <= _hard_limit:
 # Hypothesis fails a test whose examples are slow, which on a busy machine says nothing about the code.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Pause the garbage collector, because nearly every object that is created now will stay."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -131,6 +143,12 @@ def unaudited(engine: Engine) -> Iterator[Queue]:
 def clock(queue: Queue) -> Clock:
     """Freeze the profile's clock. It changes only when the test advances it."""
     return queue.stop_clock()
+
+
+@pytest.fixture(scope="session")
+def forkserver() -> ForkServerContext:
+    """Starts processes that have already imported the package."""
+    return start_forkserver()
 
 
 @pytest.fixture

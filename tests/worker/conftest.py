@@ -1,7 +1,6 @@
 """Fixtures for the worker tests."""
 
 from collections.abc import Iterator
-from multiprocessing.context import ForkServerContext
 from pathlib import Path
 
 import pytest
@@ -14,7 +13,6 @@ from shampoo_queue.worker.runtime import dispatcher, profile_run, queue_calls, r
 from shampoo_queue.worker.state import machine
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
-from tests.worker.forkserver import start_forkserver
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, WorkerClock
 
@@ -23,11 +21,6 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Run every test again with a worker that has only a token, unless it is about the Redis connection."""
     if "harness" in metafunc.fixturenames and not metafunc.definition.get_closest_marker("direct_only"):
         metafunc.parametrize("harness", ["direct", pytest.param("http", marks=pytest.mark.slow)], indirect=True)
-
-
-@pytest.fixture(scope="session")
-def forkserver() -> ForkServerContext:
-    return start_forkserver()
 
 
 @pytest.fixture(autouse=True)

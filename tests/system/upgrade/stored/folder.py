@@ -1,5 +1,6 @@
 """A user's folder: an embedded queue, a Git repository with a plan, and the files that commands keep."""
 
+import importlib
 import os
 import subprocess
 import sys
@@ -16,6 +17,12 @@ AGENT = 'echo done > "$SHAMPOO_JOB_ID.txt" && git add -A && git commit -q -m wor
 WORK = (*CLI, "work", "--kind=code", "--checkout", f"--allow-repo={REPO}", f"--exec={AGENT}")
 
 
+def call_here(module: str, function: str) -> None:
+    """Do in this process what `Folder.call` does in a new one."""
+    sys.path.append(str(HERE))
+    getattr(importlib.import_module(module), function)()
+
+
 @dataclass
 class Folder:
     """Runs the code of the source tree ``tree`` in ``path``."""
@@ -27,11 +34,9 @@ class Folder:
     def url(self) -> str:
         return f"embedded://{self.path}/queue"
 
-    @contextmanager
-    def start(self, profile: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-        """Run Python with these arguments until the block ends."""
+    def build_environment(self, profile: str) -> dict[str, str]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("SHAMPOO_", "GIT_"))}
-        environment |= {
+        return environment | {
             "PYTHONPATH": str(self.tree),
             "XDG_DATA_HOME": str(self.path / "data"),
             "HOME": str(self.path),
@@ -40,6 +45,11 @@ class Folder:
             "SHAMPOO_HOLDER": "host/1",
             "SHAMPOO_OPERATOR": "operator",
         }
+
+    @contextmanager
+    def start(self, profile: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+        """Run Python with these arguments until the block ends."""
+        environment = self.build_environment(profile)
         command = [sys.executable, *arguments]
         with subprocess.Popen(command, cwd=self.path, env=environment, stdout=subprocess.PIPE, text=True) as process:
             try:

@@ -1,13 +1,18 @@
 """What earlier releases stored still opens. `record` wrote each archive with the commit that names it."""
 
 import json
+import os
 import subprocess
 import tarfile
-from collections.abc import Iterator
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from datetime import datetime
+from functools import cache
 from itertools import product
+from multiprocessing.context import ForkServerContext
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -21,7 +26,7 @@ from tests.support.servers import wait_until
 from tests.system.upgrade import sample
 from tests.system.upgrade.__main__ import ROOT
 from tests.system.upgrade.migration import find_differences
-from tests.system.upgrade.stored.folder import CLI, CONDUCT, HERE, WORK, Folder
+from tests.system.upgrade.stored.folder import CONDUCT, HERE, WORK, Folder, call_here
 
 SCHEMA_8 = "6c9850c"
 SCHEMA_9 = "d783abfb"
@@ -29,18 +34,54 @@ WITH_BATCHES = "c6969430"  # also schema 9
 SCHEMA_10 = "68974249"
 SCHEMA_11 = "85e866d1"
 SCHEMA_12 = "d7d594cc"
+ARCHIVES = [SCHEMA_8, SCHEMA_9, WITH_BATCHES, SCHEMA_10, SCHEMA_11, SCHEMA_12]
+
+type Call = Callable[[str, str], None]
+
+# For a test that changes nothing which another one reads.
+shares_folder = pytest.mark.usefixtures("open_shared_archive")
 
 
-@pytest.fixture(params=[SCHEMA_8, SCHEMA_9, WITH_BATCHES, SCHEMA_10, SCHEMA_11, SCHEMA_12])
-def folder(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Folder]:
-    """The commit's folder as the working directory, with its embedded server running."""
-    folder = Folder(tmp_path / request.param, ROOT)
-    with tarfile.open(HERE / f"{request.param}.tar.xz") as archive:
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(folder.path)
-    monkeypatch.chdir(folder.path)
+def case(commit: str, *values: str) -> Any:
+    """Keep the oldest and the newest archive in `make test`."""
+    return pytest.param(commit, *values, marks=[] if commit in (ARCHIVES[0], ARCHIVES[-1]) else pytest.mark.costly)
+
+
+@contextmanager
+def open_archive(commit: str, parent: Path) -> Iterator[Folder]:
+    folder = Folder(parent / commit, ROOT)
+    with tarfile.open(HERE / f"{commit}.tar.xz") as archive:
+        archive.extractall(folder.path, filter="fully_trusted")
     with Shampoo.connect(folder.url, profile="unused"):
         yield folder
+
+
+@pytest.fixture(scope="module")
+def open_shared_archive(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Folder]]:
+    with ExitStack() as stack:
+        yield cache(lambda commit: stack.enter_context(open_archive(commit, tmp_path_factory.mktemp("stored"))))
+
+
+@pytest.fixture(params=[case(commit) for commit in ARCHIVES])
+def folder(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Folder]:
+    """The commit's folder as the working directory, with its embedded server running."""
+    with ExitStack() as stack:
+        if "open_shared_archive" in request.fixturenames:
+            folder = request.getfixturevalue("open_shared_archive")(request.param)
+        else:
+            folder = stack.enter_context(open_archive(request.param, tmp_path))
+        monkeypatch.chdir(folder.path)
+        yield folder
+
+
+def open_queue(folder: Folder, profile: str = "") -> Queue:
+    return Queue(Engine("stored", folder.url, lambda: None), profile)
+
+
+def run_command(folder: Folder, profile: str, command: str) -> None:
+    with closing(open_queue(folder)) as other:
+        result = Cli(other).run(command, f"--profile={profile}")
+    assert result.status == 0, result
 
 
 @pytest.fixture
@@ -49,13 +90,34 @@ def cli(folder: Folder) -> Iterator[Cli]:
     last_event = json.loads(Path("records.json").read_text())["history"][-1]
     now = round(datetime.fromisoformat(last_event["at"]).timestamp() * 1000)
     # Set the clock through another profile, because no client can connect to this one before its upgrade.
-    with closing(Queue(Engine("stored", folder.url, lambda: None))) as other:
+    with closing(open_queue(folder)) as other:
         other.stop_clock()
         other.command("SET", build_key("default", "test-clock"), str(now))
         use_scripts("default", other.lua_folder)
-        assert Cli(other).run("upgrade", "--profile=default").status == 0
-    with closing(Queue(other.engine, "default")) as queue:
-        yield Cli(queue)
+    try:
+        run_command(folder, "default", "upgrade")
+        queue = open_queue(folder, "default")
+        with queue.shampoo:  # unlike `Queue.close`, this keeps the keys
+            yield Cli(queue)
+    finally:
+        use_scripts("default", None)
+
+
+@pytest.fixture
+def call(folder: Folder, forkserver: ForkServerContext) -> Call:
+    """Like `Folder.call`, but without the cost of a new Python."""
+
+    def call(module: str, function: str) -> None:
+        process = forkserver.Process(target=call_here, args=(module, function))
+        with patch.dict(os.environ, folder.build_environment(module), clear=True):
+            process.start()
+        try:
+            process.join()
+        finally:
+            process.kill()
+        assert process.exitcode == 0
+
+    return call
 
 
 def find_problems(cli: Cli, *options: str) -> list[str]:
@@ -69,6 +131,7 @@ def read_lines(name: str) -> list[str]:
     return Path(name).read_text().splitlines()
 
 
+@shares_folder
 def test_every_record_reads_the_same(folder: Folder, cli: Cli, capsys: pytest.CaptureFixture[str]) -> None:
     stored = json.loads(Path("records.json").read_text())
     for job in stored["jobs"].values():
@@ -90,6 +153,7 @@ def test_unfinished_jobs_and_schedules_run(cli: Cli, capsys: pytest.CaptureFixtu
     assert find_problems(cli) == []
 
 
+@shares_folder
 def test_cursor_file_continues(cli: Cli) -> None:
     first_event = cli.run("history", "--cursor-file=cursor", "--limit=1").json
     assert first_event["id"] == 11
@@ -111,43 +175,47 @@ def test_archive_continues_without_gap_or_repeat(cli: Cli, name: str, command: l
     assert [json.loads(line)["cursor"] for line in continued] == [json.loads(line)["cursor"] for line in new]
 
 
+@shares_folder
 def test_saved_scan_continues(cli: Cli) -> None:
     assert find_problems(cli, "--resume=scan.json") == []
     assert not Path("scan.json").exists()
 
 
-def test_typed_jobs_and_django_tasks_keep_their_values(folder: Folder) -> None:
-    folder.run("programs", *CLI, "upgrade")
-    folder.call("programs", "finish")
-
-
-@pytest.mark.parametrize("folder", [WITH_BATCHES, SCHEMA_10, SCHEMA_11, SCHEMA_12], indirect=True)
-@pytest.mark.parametrize("subject", ["batches", "rates", "listing", "zones", "outbox"])
-def test_pipelines_continue(folder: Folder, subject: str) -> None:
-    folder.run("pipelines", *CLI, "upgrade")
-    folder.call("pipelines", f"check_{subject}")
-    folder.run("pipelines", *CLI, "prune")  # the history has aged since it was recorded
-    folder.run("pipelines", *CLI, "doctor")
+@shares_folder
+def test_typed_jobs_and_django_tasks_keep_their_values(folder: Folder, call: Call) -> None:
+    run_command(folder, "programs", "upgrade")
+    call("programs", "finish")
 
 
 @pytest.mark.parametrize(
-    "folder,subject",
-    [
-        *product([SCHEMA_10, SCHEMA_11, SCHEMA_12], ["values", "filling", "cancellation", "schedule", "outbox"]),
-        *product([SCHEMA_11, SCHEMA_12], ["agent"]),
-        (SCHEMA_12, "contracts"),
-    ],
-    indirect=["folder"],
+    "folder", [case(commit) for commit in (WITH_BATCHES, SCHEMA_10, SCHEMA_11, SCHEMA_12)], indirect=True
 )
-def test_long_jobs_continue(folder: Folder, subject: str) -> None:
-    folder.run("long_jobs", *CLI, "upgrade")
-    folder.call("long_jobs", f"check_{subject}")
-    folder.run("long_jobs", *CLI, "prune")  # the history has aged since it was recorded
-    folder.run("long_jobs", *CLI, "doctor")
+@pytest.mark.parametrize("subject", ["batches", "rates", "listing", "zones", "outbox"])
+def test_pipelines_continue(folder: Folder, call: Call, subject: str) -> None:
+    run_command(folder, "pipelines", "upgrade")
+    call("pipelines", f"check_{subject}")
+    run_command(folder, "pipelines", "prune")  # the history has aged since it was recorded
+    run_command(folder, "pipelines", "doctor")
 
 
+LONG_JOBS = [
+    *product([SCHEMA_10, SCHEMA_11, SCHEMA_12], ["values", "filling", "cancellation", "schedule", "outbox"]),
+    *product([SCHEMA_11, SCHEMA_12], ["agent"]),
+    (SCHEMA_12, "contracts"),
+]
+
+
+@pytest.mark.parametrize("folder,subject", [case(*each) for each in LONG_JOBS], indirect=["folder"])
+def test_long_jobs_continue(folder: Folder, call: Call, subject: str) -> None:
+    run_command(folder, "long_jobs", "upgrade")
+    call("long_jobs", f"check_{subject}")
+    run_command(folder, "long_jobs", "prune")  # the history has aged since it was recorded
+    run_command(folder, "long_jobs", "doctor")
+
+
+@shares_folder
 def test_plan_and_its_notes_can_be_read(folder: Folder) -> None:
-    folder.run("plan", *CLI, "upgrade")
+    run_command(folder, "plan", "upgrade")
     assert [task.name for task in load_plan(Path("search.toml")).tasks] == ["schema", "api"]
     with Shampoo.connect(folder.url, profile="plan") as queue:
         client = queue.client("default")
@@ -159,7 +227,7 @@ def test_plan_and_its_notes_can_be_read(folder: Folder) -> None:
 @pytest.mark.integration
 def test_plan_continues_with_the_stored_work(folder: Folder) -> None:
     folder.configure_git()
-    folder.run("plan", *CLI, "upgrade")
+    run_command(folder, "plan", "upgrade")
     with (
         Shampoo.connect(folder.url, profile="plan") as queue,
         folder.start("plan", *WORK),

@@ -1,7 +1,7 @@
-"""Fork handler processes from a server that has imported the package, which saves about a second each.
+"""Fork processes from a server that has imported the package, which saves about a second each.
 
-The worker itself always spawns them. Tests that run ``shampoo work`` in a subprocess cover that, as do those marked
-``real_spawn``.
+The worker itself always spawns its handler processes. Tests that run ``shampoo work`` in a subprocess cover that, as do
+those marked ``real_spawn``.
 """
 
 import os
