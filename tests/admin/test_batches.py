@@ -55,6 +55,7 @@ def test_repair_restores_a_batch_without_ending_it(queue: Queue, client: Client,
     assert (counts(client, batch_id), statuses(client, follow_up)) == (("running", 2, 1, 1), ["blocked"])
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "command",
     [

@@ -39,6 +39,7 @@ def test_doctor_reports_then_repairs(sample: SampleProfile, cli: Cli) -> None:
     assert (event["actor"], event["reason"]) == ("operator", "limits: index_missing")
 
 
+@pytest.mark.costly
 def test_dry_run_shows_fixes_and_advice_and_writes_nothing(sample: SampleProfile, cli: Cli) -> None:
     corrupt(sample, "HDEL limits build; DEL job:{queued}")
     before = sample.queue.contents()
@@ -72,6 +73,7 @@ def test_history_only_prints_findings_and_a_summary(sample: SampleProfile, cli: 
     assert (result.status, finding["code"], summary["found"]) == (1, "events_missing", 1)
 
 
+@pytest.mark.costly
 def test_resume_skips_finished_work_and_keeps_totals(sample: SampleProfile, cli: Cli, tmp_path: Path) -> None:
     corrupt(sample, "SET notes x; HSET counts:p finished 77")
     state = next(page.state for page in admin.scan_pages(sample.shampoo, admin.ScanState("doctor")) if page.findings)
@@ -83,6 +85,7 @@ def test_resume_skips_finished_work_and_keeps_totals(sample: SampleProfile, cli:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.costly
 def test_scan_of_many_groups_resumes(cli: Cli, tmp_path: Path) -> None:
     state = admin.ScanState("doctor")
     state.count.seen_groups = {f"{number:0300}" for number in range(60_000)}

@@ -55,6 +55,7 @@ def work(sample: SampleProfile, rng: random.Random) -> None:
             sample.shampoo.ops.retry(job_id)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("pruning", [False, True])
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
 def test_no_false_findings_on_a_busy_queue(sample: SampleProfile, small_pages: None, seed: int, pruning: bool) -> None:
@@ -69,6 +70,7 @@ def test_no_false_findings_on_a_busy_queue(sample: SampleProfile, small_pages: N
         assert admin.doctor(shampoo, repair=True) == []
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("history_only", [True, False])
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
 def test_no_false_findings_while_deletion_runs(
@@ -99,6 +101,7 @@ def test_count_is_inconclusive_if_its_events_are_trimmed(sample: SampleProfile) 
     assert (last.state.found, last.state.inconclusive) == (0, 1)
 
 
+@pytest.mark.costly
 def test_excess_behind_the_scans_own_lock_is_not_reported(sample: SampleProfile) -> None:
     corrupt(sample, "DEL timers")
     prune(sample, keep_history=10)
@@ -108,6 +111,7 @@ def test_excess_behind_the_scans_own_lock_is_not_reported(sample: SampleProfile)
     assert "over_limits" not in codes(finding for page in pages for finding in page.findings)
 
 
+@pytest.mark.costly
 def test_counters_are_repaired_exactly_on_a_busy_queue(sample: SampleProfile) -> None:
     rng = random.Random(0)
     corrupt(
@@ -120,6 +124,7 @@ def test_counters_are_repaired_exactly_on_a_busy_queue(sample: SampleProfile) ->
     assert sample.queue.problems() == []
 
 
+@pytest.mark.costly
 def test_recount_allows_for_errors_stored_meanwhile(sample: SampleProfile) -> None:
     job_id = sample.boss.enqueue(kind="flaky", project="p").job_id
     lengths = iter(range(1_000, 0, -1))
@@ -133,6 +138,7 @@ def test_recount_allows_for_errors_stored_meanwhile(sample: SampleProfile) -> No
     assert sample.queue.problems() == []
 
 
+@pytest.mark.costly
 def test_fix_is_skipped_if_the_job_changed_after_the_check(sample: SampleProfile) -> None:
     corrupt(sample, "DEL leases:p:claimed")
     with sample.queue.connect() as shampoo:
@@ -156,6 +162,7 @@ def pause_while_counting(sample: SampleProfile) -> Iterator[admin.ScanPage]:
     return pages
 
 
+@pytest.mark.costly
 def test_counter_is_not_repaired_twice(sample: SampleProfile) -> None:
     corrupt(sample, "HSET counts:p jobs 500")
     pages = pause_while_counting(sample)
@@ -236,6 +243,7 @@ def test_paused_profile_is_checked_but_not_repaired(sample: SampleProfile) -> No
     assert sample.queue.contents() == before
 
 
+@pytest.mark.costly
 def test_scan_can_be_saved_and_resumed_after_every_page(sample: SampleProfile, small_pages: None) -> None:
     create_batch(sample, 20)
     corrupt(sample, "DEL job:{claimed}; XDEL history 0-2; HSET counts:p finished 77; DEL timers")

@@ -165,6 +165,7 @@ def test_stored_redis_cli_commands_are_replaced(queue: Queue) -> None:
     assert queue.command("GET", queue.key("cli")).decode() == scripts.library().cli_script
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("expected")
 def test_everything_else_names_the_command(queue: Queue) -> None:
     command = f"shampoo upgrade --profile {queue.profile}"

@@ -37,6 +37,7 @@ def test_waiting_job_is_listed_under_each_message_that_it_lacks(queue: Queue, cl
     assert job.waiting_since == since
 
 
+@pytest.mark.costly
 def test_batches_name_their_job_and_know_whether_their_results_are_whole(queue: Queue) -> None:
     client = queue.principal("c", "p", conductor=True)
     claim = start_filler(client)

@@ -63,6 +63,7 @@ def use_up_rates(queue: Queue, client: Client) -> None:
     assert OLD_NAMES.keys() <= {key.split(":")[2] for key in queue.contents()}
 
 
+@pytest.mark.costly
 def test_upgrade_can_be_interrupted_after_any_step(queue: Queue, client: Client) -> None:
     use_up_rates(queue, client)
     fill(client, 600)
@@ -101,6 +102,7 @@ def test_kind_with_the_name_of_an_old_key_keeps_its_log(queue: Queue, client: Cl
     assert not client.job_claim()
 
 
+@pytest.mark.costly
 def test_large_batches_are_counted_and_release_their_dependents(queue: Queue, client: Client) -> None:
     large, job_ids = fill(client, 1_100)
     with uncounted(queue, large):
@@ -203,6 +205,7 @@ def test_interrupted_cancellation_goes_on_and_its_jobs_do_not_count(queue: Queue
     assert (counts(client, batch_id), prune_jobs(queue)) == (("failed", 0, 0, 150), 0)
 
 
+@pytest.mark.costly
 def test_later_job_does_not_wait_until_a_stored_batch_is_cleared(queue: Queue, client: Client) -> None:
     batch_id, _ = fill(client, 350)
     later = client.enqueue(kind="k", project="p").job_id

@@ -20,7 +20,7 @@ def inline(app: App) -> Iterator[InlineWorker]:
         yield worker
 
 
-@pytest.fixture(params=["direct", "http"])
+@pytest.fixture(params=["direct", pytest.param("http", marks=pytest.mark.costly)])
 def connected(request: pytest.FixtureRequest, queue: Queue) -> Iterator[App]:
     """An app of the project ``p`` on the audited queue, with access to Redis or with only a token."""
     queue.principal("c", "p", conductor=True)

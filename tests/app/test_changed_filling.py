@@ -72,6 +72,7 @@ def test_run_that_leaves_out_an_earlier_job_fails_and_cancels_the_batch(
     assert "earlier run" in batch.reason
 
 
+@pytest.mark.costly
 def test_only_a_retry_from_the_start_gets_past_a_cancelled_batch(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
     plans = [[1, 2], [3], [3], [3]]
@@ -93,6 +94,7 @@ def test_only_a_retry_from_the_start_gets_past_a_cancelled_batch(app: App, inlin
     assert (handle.info().status, jobs.combined, list_statuses(app)) == ("completed", [[3]], ["completed", "failed"])
 
 
+@pytest.mark.costly
 def test_each_retry_from_the_start_gets_a_batch_that_its_later_runs_keep(connected: App) -> None:
     batch_ids: list[str] = []
 
@@ -110,6 +112,7 @@ def test_each_retry_from_the_start_gets_a_batch_that_its_later_runs_keep(connect
     assert [batch_ids.index(each) for each in batch_ids] == [0, 0, 2, 2, 2, 2, 6, 6]
 
 
+@pytest.mark.costly
 def test_later_runs_may_add_jobs_reorder_them_and_stop_early(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
     plans = [[1, 1, 2], [2], [3, 2, 1, 1]]
@@ -127,6 +130,7 @@ def test_later_runs_may_add_jobs_reorder_them_and_stop_early(app: App, inline: I
     assert (sorted(jobs.pages), list_statuses(app)) == ([1, 1, 2, 3], ["completed"])
 
 
+@pytest.mark.costly
 def test_error_counts_the_jobs_that_were_left_out_and_ends_with_the_last_resort(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
     plans = [[1, 2, 3, 4], [1, 5]]
@@ -143,6 +147,7 @@ def test_error_counts_the_jobs_that_were_left_out_and_ends_with_the_last_resort(
     assert str(handle.info().reason).endswith("--from-start, which repeats every step, and all the jobs of its batches")
 
 
+@pytest.mark.costly
 def test_run_that_skips_a_step_whose_threads_have_added_jobs_fails(app: App, inline: InlineWorker) -> None:
     """A thread without the job's context cannot tell that it is inside a step, so its enqueue is not refused."""
     jobs = Pipeline(app)
@@ -158,6 +163,7 @@ def test_run_that_skips_a_step_whose_threads_have_added_jobs_fails(app: App, inl
     check_refused(handle, "did not name 2 jobs")
 
 
+@pytest.mark.costly
 def test_block_in_a_finished_step_need_not_be_repeated(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
 

@@ -71,6 +71,7 @@ def test_repeat_of_a_step_cannot_use_a_name_that_its_own_run_has_retired() -> No
     assert pages == ["0"]
 
 
+@pytest.mark.costly
 def test_load_that_is_too_early_is_cured_by_moving_it_down_and_a_retry(app: App) -> None:
     calls: list[Any] = []
     is_early = True
@@ -120,6 +121,7 @@ def count(job: Job) -> None:
     job.save("tokens", job.load("tokens", 0) + 1)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "save", [count, lambda job: job.save("other", job.attempts), lambda job: job.save("tokens", 0)], ids=range(3)
 )
@@ -135,6 +137,7 @@ def test_counter_an_unloaded_value_and_an_unchanged_one_retire_nothing(app: App,
     assert run(app, work, interrupt=True).result == "[0,1,2]"
 
 
+@pytest.mark.costly
 def test_counter_inside_a_step_retires_nothing_that_came_before_the_step(app: App) -> None:
     def work() -> int:
         job = current_job()
@@ -146,6 +149,7 @@ def test_counter_inside_a_step_retires_nothing_that_came_before_the_step(app: Ap
     assert run(app, work).result == "3"
 
 
+@pytest.mark.costly
 def test_load_inside_a_finished_step_does_not_count_after_it(app: App) -> None:
     def work() -> None:
         job = current_job()
@@ -177,6 +181,7 @@ def test_task_counts_only_if_it_has_started_after_the_load(app: App, is_beside: 
     assert run(app, work).status == status
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("interrupt", [False, True])
 @pytest.mark.parametrize("skipped_by", ["step", "cursor"])
 def test_enclosing_step_or_cursor_keeps_the_names_that_its_run_has_skipped(
@@ -200,6 +205,7 @@ def test_enclosing_step_or_cursor_keeps_the_names_that_its_run_has_skipped(
     assert "'page of 0' has moved past the step 'page 0'" in str(run(app, work, interrupt=interrupt).reason)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("has_steps,runs", [(True, 3), (False, 1)])
 def test_every_test_ends_the_run_when_a_value_first_retires_a_name(app: App, has_steps: bool, runs: int) -> None:
     started = []

@@ -25,6 +25,7 @@ def test_decorator_replaces_defaults_and_options_replace_both() -> None:
     assert [(job.priority, job.attempts) for job in jobs] == [(1, 1), (2, 3), (3, 5)]
 
 
+@pytest.mark.costly
 def test_scheduled_jobs_get_the_defaults() -> None:
     app = App(defaults={"priority": 7})
     app.job(kind="tick", cron="* * * * *")(lambda: None)
@@ -32,6 +33,7 @@ def test_scheduled_jobs_get_the_defaults() -> None:
         assert {job.priority for job in inline.drain(120)} == {7}
 
 
+@pytest.mark.costly
 def test_default_ttl_fails_a_late_job_and_releases_its_cleanup() -> None:
     app = App(defaults={"ttl_seconds": 10})
     step = app.job(kind="step")(lambda: "done")
@@ -85,6 +87,7 @@ def test_rejected_decoration_registers_nothing(app: App, settings: Any, message:
     assert app.job(cron="* * * * *")(break_down).kind == "break_down"
 
 
+@pytest.mark.costly
 def test_options_in_seconds_take_a_timedelta() -> None:
     minute = timedelta(minutes=1)
     app = App(defaults={"time_limit": minute, "ttl_seconds": 9 * minute}, unknown_argument_seconds=minute)

@@ -42,6 +42,7 @@ def test_threads_and_forks_share_an_app() -> None:
     assert [handle.result() for handle in handles] == list(range(0, 16, 2))
 
 
+@pytest.mark.costly
 def test_each_event_loop_closes_its_connections(recwarn: pytest.WarningsRecorder) -> None:
     gc.collect()
     recwarn.clear()
@@ -73,6 +74,7 @@ def test_workers_use_the_url_of_the_app(url: str, monkeypatch: pytest.MonkeyPatc
     assert handle.result(0) == 5
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("settings", "variable", "ran"),
     [
@@ -106,6 +108,7 @@ STARTS: dict[str, Callable[[App], object]] = {
 }
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("start", STARTS)
 def test_project_that_is_set_after_the_app_binds_its_worker(monkeypatch: pytest.MonkeyPatch, start: str) -> None:
     monkeypatch.setenv("SHAMPOO_PROJECT", "staging")
@@ -123,6 +126,7 @@ def test_late_project_applies_in_tests_too(monkeypatch: pytest.MonkeyPatch) -> N
         assert [handle.info().status for handle in handles] == ["completed", "queued"]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("first_project", ["", "production"])
 def test_project_from_a_startup_hook_binds_the_worker_and_what_it_creates(
     monkeypatch: pytest.MonkeyPatch, first_project: str
@@ -140,6 +144,7 @@ def test_project_from_a_startup_hook_binds_the_worker_and_what_it_creates(
     assert [handle.info().status for handle in handles] == ["queued", "completed", "queued"]
 
 
+@pytest.mark.costly
 def test_connection_with_a_project_of_its_own_is_not_moved(monkeypatch: pytest.MonkeyPatch) -> None:
     worker = App().worker
     worker.handles(add.kind)(lambda job: job.client.enqueue(kind="follow-up").job_id)
@@ -150,6 +155,7 @@ def test_connection_with_a_project_of_its_own_is_not_moved(monkeypatch: pytest.M
         assert [job.project for job in queue.ops.jobs(kind="follow-up").entries] == ["billing"]
 
 
+@pytest.mark.costly
 def test_removed_variable_does_not_open_all_projects(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHAMPOO_PROJECT", "staging")
     worker = App().worker
@@ -160,6 +166,7 @@ def test_removed_variable_does_not_open_all_projects(monkeypatch: pytest.MonkeyP
     assert [handle.info().status for handle in handles] == ["completed", "queued"]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("start", ["app", "command"])
 def test_worker_follows_a_producer_that_has_connected_already(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, start: str
@@ -180,6 +187,7 @@ def test_invalid_project_is_rejected_at_once() -> None:
         App(project="a\nb")
 
 
+@pytest.mark.costly
 def test_project_option_selects_the_jobs() -> None:
     handles = [add.options(project=name).enqueue(1, 2) for name in ("blog", "shop", "wiki")]
     with restore_process_state():
@@ -192,6 +200,7 @@ def test_unknown_kind_lists_the_choices() -> None:
         app.run(kinds=["sub"])
 
 
+@pytest.mark.costly
 def test_inline_worker_rejects_a_real_server() -> None:
     with pytest.raises(ConfigurationError, match="memory://"):
         app.worker.inline(app.queue)

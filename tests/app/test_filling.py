@@ -44,6 +44,7 @@ def test_next_run_continues_wherever_the_first_stopped(connected: App, queue: Qu
     assert not [key for key in queue.snapshot() if ":batch_fill:" in key or ":batch_named:" in key]
 
 
+@pytest.mark.costly
 def test_async_job_and_its_tasks(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
 
@@ -59,6 +60,7 @@ def test_async_job_and_its_tasks(app: App, inline: InlineWorker) -> None:
     assert (Counter(jobs.pages), list_statuses(app)) == (Counter([0, 1, 2, 7]), ["completed"])
 
 
+@pytest.mark.costly
 def test_job_that_names_the_batch_is_created_once_outside_the_block_too(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
 
@@ -76,6 +78,7 @@ def test_job_that_names_the_batch_is_created_once_outside_the_block_too(app: App
     assert (Counter(jobs.pages), jobs.combined) == ({1: 3, 2: 1, 9: 2}, [[1, 1, 1, 2]])
 
 
+@pytest.mark.costly
 def test_order_of_a_set_is_no_change_of_the_argument(app: App, inline: InlineWorker) -> None:
     ran: list[object] = []
 
@@ -96,6 +99,7 @@ def test_order_of_a_set_is_no_change_of_the_argument(app: App, inline: InlineWor
     assert ran == [[{0, 8, 16}, {1}]]
 
 
+@pytest.mark.costly
 def test_batch_is_identified_by_its_job_name_project_and_step(app: App, inline: InlineWorker) -> None:
     runs: list[dict[object, str]] = []
 
@@ -112,6 +116,7 @@ def test_batch_is_identified_by_its_job_name_project_and_step(app: App, inline: 
     assert len({*runs[0].values(), *runs[2].values(), app.batch("a").batch_id, app.batch("a").batch_id}) == 10
 
 
+@pytest.mark.costly
 def test_jobs_that_retention_deleted_between_the_runs_are_not_created_again(connected: App, queue: Queue) -> None:
     ran: list[int] = []
 
@@ -139,6 +144,7 @@ def test_jobs_that_retention_deleted_between_the_runs_are_not_created_again(conn
     assert (handle.info().status, sorted(ran)) == ("completed", [1, 2, 3])
 
 
+@pytest.mark.costly
 def test_enqueue_that_a_quota_rejected_is_no_occurrence(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
     app.client.grants()
@@ -179,6 +185,7 @@ def test_run_that_has_lost_its_job_adds_nothing(app: App, inline: InlineWorker) 
     assert (rejected, jobs.pages, len(list_statuses(app))) == ([True], [], 1)
 
 
+@pytest.mark.costly
 def test_batch_on_another_queue_is_new_in_each_run(app: App, inline: InlineWorker) -> None:
     other = App()
 
@@ -220,6 +227,7 @@ def test_handle_that_another_job_uses_is_an_ordinary_one(app: App, inline: Inlin
     assert jobs.pages == [1, 1]
 
 
+@pytest.mark.costly
 def test_skipped_step_does_not_shift_the_later_occurrences(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
 
@@ -326,6 +334,7 @@ def test_retry_does_not_create_a_follow_up_again_that_was_cancelled(connected: A
     assert (list_statuses(connected), jobs.combined) == (["completed"], [])
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("count", [2, 230])
 def test_retry_restores_a_batch_that_a_finished_step_has_opened(app: App, inline: InlineWorker, count: int) -> None:
     jobs = Pipeline(app)
@@ -352,6 +361,7 @@ def test_retry_restores_a_batch_that_a_finished_step_has_opened(app: App, inline
     assert (list_statuses(app), jobs.combined) == (["completed"], [list(range(count))])
 
 
+@pytest.mark.costly
 def test_cancellation_stops_the_return_of_the_jobs(connected: App) -> None:
     jobs, client = FailingSplit(connected, 230), connected.client
     client.batch_wait(jobs.batch_id, timeout=30)
@@ -362,6 +372,7 @@ def test_cancellation_stops_the_return_of_the_jobs(connected: App) -> None:
     assert (client.batch(jobs.batch_id).failed, jobs.pages) == (229, [])
 
 
+@pytest.mark.costly
 def test_retry_of_an_outer_batch_revives_the_follow_up_of_an_inner_one(connected: App, queue: Queue) -> None:
     jobs = Pipeline(connected)
     runs: list[None] = []
@@ -382,6 +393,7 @@ def test_retry_of_an_outer_batch_revives_the_follow_up_of_an_inner_one(connected
     assert (book.info().status, jobs.combined) == ("completed", [[1]])
 
 
+@pytest.mark.costly
 def test_retry_never_undoes_an_operators_cancellation(connected: App, queue: Queue) -> None:
     jobs = FailingSplit(connected, 3)
     queue.shampoo.ops.batch_cancel(jobs.batch_id)
@@ -390,6 +402,7 @@ def test_retry_never_undoes_an_operators_cancellation(connected: App, queue: Que
     assert (jobs.retry(), jobs.combined) == ("completed", [[0, 1, 2]])
 
 
+@pytest.mark.costly
 def test_retry_leaves_a_job_that_was_cancelled_by_itself(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
     runs: list[object] = []
@@ -410,6 +423,7 @@ def test_retry_leaves_a_job_that_was_cancelled_by_itself(app: App, inline: Inlin
     assert (jobs.pages, list_statuses(app)) == ([2], ["failed"])
 
 
+@pytest.mark.costly
 def test_retry_restores_a_stage_that_waits_for_a_batch_which_is_reopened_later(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
     runs: list[None] = []

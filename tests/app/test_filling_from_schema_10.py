@@ -9,6 +9,8 @@ from shampoo_queue import App, current_job
 from tests.app.filling import Pipeline, list_statuses
 from tests.support.queue import Queue
 
+pytestmark = pytest.mark.costly
+
 
 def hash_text(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:32]

@@ -37,6 +37,7 @@ def no_room(queue: Queue, share: float = 1.09) -> Iterator[None]:
         queue.command("DEL", "other data")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("waits_in_block", [False, True])
 def test_resumed_job_passes_its_batch_and_finishes(connected: App, queue: Queue, waits_in_block: bool) -> None:
     jobs = Pipeline(connected)
@@ -59,6 +60,7 @@ def test_resumed_job_passes_its_batch_and_finishes(connected: App, queue: Queue,
     assert (handle.info().status, sorted(jobs.pages), jobs.combined) == ("completed", [1, 2], [[1, 2]])
 
 
+@pytest.mark.costly
 def test_only_repeats_are_served(connected: App, queue: Queue) -> None:
     client = connected.client
     job_id = client.job_create(kind="split", project="p", request_id="job").job_id
@@ -84,6 +86,7 @@ def test_only_repeats_are_served(connected: App, queue: Queue) -> None:
         assert queue.contents() == before
 
 
+@pytest.mark.costly
 def test_job_cannot_fill_a_full_redis_that_hides_its_memory(queue: Queue) -> None:
     client = queue.principal("c", "p", conductor=True)
     claim = {"from_job": client.job_create(kind="split", project="p").job_id, "fence": client.job_claim().fence}
@@ -119,6 +122,7 @@ def test_job_that_has_begun_fills_its_batch_and_finishes(connected: App, queue: 
     assert handle.result(timeout=0) == 6
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("share", "admitted"), [(1.04, {"child", "other"}), (1.19, {"child"}), (1.21, set())])
 def test_jobs_of_a_fillers_batch_begin_for_longer(queue: Queue, share: float, admitted: set[str]) -> None:
     client = queue.principal("c", "p", conductor=True)
@@ -133,6 +137,7 @@ def test_jobs_of_a_fillers_batch_begin_for_longer(queue: Queue, share: float, ad
     assert begun == admitted
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("end", ["runs", "failed", "cancelled", "exhausted"])
 def test_job_that_has_failed_holds_its_results_only_while_redis_has_room(queue: Queue, end: str) -> None:
     client = queue.principal("c", "p", conductor=True)

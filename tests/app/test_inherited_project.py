@@ -108,6 +108,7 @@ def test_another_app_inherits_only_on_the_same_queue(url: str, profile: str, exp
         assert run_split(app, other) == expected
 
 
+@pytest.mark.costly
 def test_another_app_inherits_over_http(queue: Queue) -> None:
     queue.principal("c", "default", "acme", conductor=True)
     with RunningServer(queue.engine.url) as server:
@@ -152,12 +153,14 @@ def work(queue: Queue, kind: str, settings: dict[str, Any], *options: str, proje
     return children
 
 
+@pytest.mark.costly
 def test_thread_without_its_jobs_context_must_name_a_project(queue: Queue) -> None:
     refused = dict.fromkeys(["thread", "many", "new batch"], "refused")
     kept = dict.fromkeys(["named", "many in a batch", "copied"], "acme")
     assert work(queue, "threads", {"projects": ["*"]}) == HOOKS | refused | kept
 
 
+@pytest.mark.costly
 def test_executor_of_an_async_job_must_name_a_project(queue: Queue) -> None:
     children = work(queue, "tasks", {}, "--project", "acme", "--project", "shop")
     assert children == HOOKS | {"to_thread": "acme", "executor": "refused"}
@@ -176,6 +179,7 @@ def test_threads_and_children_of_a_handler_process_must_name_a_project(queue: Qu
     assert work(queue, "processes", {"projects": ["*"]}) == HOOKS | refused | kept
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("settings", [{}, {"projects": ["*"], "project": "default"}])
 def test_thread_of_an_app_with_one_project_for_new_jobs_is_not_refused(queue: Queue, settings: dict[str, Any]) -> None:
     assert set(work(queue, "threads", settings, project="default").values()) == {"default"}

@@ -60,6 +60,7 @@ def test_interruption_shows_work_outside_a_step(interrupt: bool, mails: int) -> 
     assert len(sent) == mails
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("interrupt", [False, True])
 @pytest.mark.parametrize(
     "seed",

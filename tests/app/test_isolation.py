@@ -114,6 +114,7 @@ def test_outbox_of_another_app_gets_no_row(app: App, queue: Queue, tmp_path: Pat
         assert connection.execute(OUTBOX.select()).all() == []
 
 
+@pytest.mark.costly
 def test_queues_in_memory_are_allowed(app: App) -> None:
     other = App()
     invoice = other.job(kind="invoice")(lambda: None)

@@ -57,6 +57,7 @@ def test_payload_and_result_are_plain_json(app: App) -> None:
     assert job.handle(job_id).result() == app.handle(job_id).result() == 5
 
 
+@pytest.mark.costly
 def test_values_keep_their_types(app: App) -> None:
     values = [Order(orderId=uuid4()), Line(Decimal("1.10"), datetime.now(UTC)), b"\xff", inf, "text", 2**70, False]
     cases = [(set[int], {1}), (int | None, None), (None, {"a": [1]}), *((type(value), value) for value in values)]

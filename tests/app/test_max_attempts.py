@@ -69,6 +69,7 @@ def test_number_that_the_producer_chose_wins(app: App, chosen: int) -> None:
     assert len(runs) == chosen
 
 
+@pytest.mark.costly
 def test_added_schedule_gets_the_attempts_of_the_function(app: App) -> None:
     runs = declare(app, 7)
     with app.testing() as worker:

@@ -43,6 +43,7 @@ def test_producer_without_a_terminal_fails(app: App, tmp_path: Path, produce: Ca
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.costly
 def test_refused_producer_works_once_the_server_runs(app: App) -> None:
     with pytest.raises(ConfigurationError):
         app.jobs["send"].enqueue()
@@ -50,6 +51,7 @@ def test_refused_producer_works_once_the_server_runs(app: App) -> None:
         assert app.jobs["send"].enqueue().info().status == "queued"
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("is_async", "terminal"), [(False, 0), (True, 2)])
 def test_producer_at_a_terminal_warns_once(
     app: App, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, is_async: bool, terminal: int
@@ -66,6 +68,7 @@ def test_producer_at_a_terminal_warns_once(
     assert "Using the embedded queue" in warning
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("app", "variable"), [("embedded://", ""), (None, "embedded://")], indirect=["app"])
 def test_explicit_url_is_silent(
     app: App, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, variable: str
@@ -75,12 +78,14 @@ def test_explicit_url_is_silent(
     assert not caplog.messages
 
 
+@pytest.mark.costly
 def test_producer_beside_a_running_server_is_silent(app: App, caplog: pytest.LogCaptureFixture) -> None:
     with Shampoo.connect():
         app.jobs["send"].enqueue()
     assert not caplog.messages
 
 
+@pytest.mark.costly
 def test_worker_is_silent(app: App, caplog: pytest.LogCaptureFixture) -> None:
     app.run(burst=True)
     assert "SHAMPOO_URL" not in caplog.text
@@ -92,6 +97,7 @@ def test_testing_is_silent(app: App, caplog: pytest.LogCaptureFixture) -> None:
     assert not caplog.messages
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("app")
 def test_plain_client_without_a_terminal_says_once_where_the_data_goes(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -104,6 +110,7 @@ def test_plain_client_without_a_terminal_says_once_where_the_data_goes(
     assert str(tmp_path / "shampoo_queue") in line
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("app")
 @pytest.mark.parametrize("reason", ["terminal", "variable", "running server"])
 def test_plain_client_is_otherwise_silent(

@@ -60,6 +60,7 @@ def test_each_step_can_use_all_attempts(max_attempts: int) -> None:
     assert [attempt.attempt for attempt in job.attempt_log] == [1, 2, 1, 2, 1, 2, 1]
 
 
+@pytest.mark.costly
 def test_inner_step_gets_further_although_the_step_around_it_is_running() -> None:
     calls = Counter[str]()
 
@@ -130,6 +131,7 @@ def stored_error() -> None:
     fail()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "function",
     [random_name, random_name_inside_a_failing_step, counter_in_a_name, attempt_in_a_name, saved_value, stored_error],
@@ -139,6 +141,7 @@ def test_retry_that_only_seems_to_get_further_uses_its_attempt(function: Callabl
     assert (job.status, starts) == ("failed", [1, 2, 3])
 
 
+@pytest.mark.costly
 def test_skipping_a_step_by_a_cursor_is_not_passing_it() -> None:
     def work() -> None:
         job = current_job()
@@ -151,6 +154,7 @@ def test_skipping_a_step_by_a_cursor_is_not_passing_it() -> None:
     assert (job.status, starts) == ("failed", [1, 1, 2, 3])  # a test ends the first run at its save
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("has_raised", [False, True], ids=["running", "raised"])
 def test_busy_branch_does_not_keep_a_failing_step_going(has_raised: bool) -> None:
     runs = count(1)

@@ -24,6 +24,7 @@ def enqueue_in_session(poll: Any) -> None:
         poll.options(session=session).enqueue()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "enqueue",
     [

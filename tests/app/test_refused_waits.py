@@ -221,6 +221,7 @@ def test_only_a_value_that_was_loaded_before_the_enqueue_clears_it(
     assert (job.status == "completed", AFTER_ENQUEUE in str(job.reason)) == (is_allowed, not is_allowed)
 
 
+@pytest.mark.costly
 def test_enqueues_that_no_run_repeats_may_come_before_a_wait(app: App, mail: Mail, sent: list[str]) -> None:
     @app.job
     def work() -> None:

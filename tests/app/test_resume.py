@@ -102,6 +102,7 @@ def test_call_past_a_limit_fails_without_a_retry(app: App, call: Callable[[Job],
     assert (job.status, job.attempts) == ("failed", 1) and problem in str(job.reason)
 
 
+@pytest.mark.costly
 def test_invalid_argument_of_another_call_is_retried(app: App) -> None:
     job = run(app, lambda: current_job().step("read", lambda: app.client.enqueue(kind="")), max_attempts=2)
     assert (job.attempts, job.errors[0].type) == (2, "InvalidArgument")
@@ -123,6 +124,7 @@ def test_values_and_steps_have_separate_names(app: App) -> None:
         assert work.enqueue().result() == 7
 
 
+@pytest.mark.costly
 def test_drain_leaves_a_job_waiting_until_its_message_or_the_given_time(app: App) -> None:
     @app.job(max_attempts=1)
     def refund() -> Any:
@@ -148,6 +150,7 @@ def test_drain_leaves_a_job_waiting_until_its_message_or_the_given_time(app: App
         assert late.result() is None
 
 
+@pytest.mark.costly
 def test_async_job_waits_for_two_messages_at_once(app: App) -> None:
     @app.job
     async def release() -> list[Any]:
@@ -184,6 +187,7 @@ def test_gather_does_not_turn_a_wait_into_a_result(app: App) -> None:
     assert answers == ["yes"]
 
 
+@pytest.mark.costly
 def test_kind_delay_holds_back_only_its_kind(app: App) -> None:
     calls: list[str] = []
 

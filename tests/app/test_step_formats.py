@@ -76,6 +76,7 @@ def test_step_with_a_renamed_field_uses_each_attempt(app: App, renamed: type) ->
         assert part in str(job.reason)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("version,quote", [(Quote, Quote(rebate=30)), (Aliased, Aliased(discount=30))])
 def test_retry_reads_the_step_once_the_field_is_back(app: App, version: type, quote: BaseModel) -> None:
     job, quotes = deploy(app, Quote(rebate=30), Renamed, version)

@@ -96,6 +96,7 @@ def test_job_waits_for_its_batch_with_its_only_attempt(shop: Shop, by_id: bool) 
         assert total.enqueue().result() == 3
 
 
+@pytest.mark.costly
 def test_job_fails_with_its_batch_and_continues_once_both_are_retried(shop: Shop) -> None:
     @shop.app.job(max_attempts=3)
     async def total() -> Decimal:
@@ -120,6 +121,7 @@ def test_job_fails_with_its_batch_and_continues_once_both_are_retried(shop: Shop
     assert shop.priced == [1, 2]
 
 
+@pytest.mark.costly
 def test_try_step_goes_on_after_a_failed_batch(shop: Shop) -> None:
     @shop.app.job
     def total() -> list[Any]:
@@ -134,6 +136,7 @@ def test_try_step_goes_on_after_a_failed_batch(shop: Shop) -> None:
         assert total.enqueue().result() == ["BatchFailed", 1]
 
 
+@pytest.mark.costly
 def test_wait_for_another_jobs_batch_fails_without_a_retry(shop: Shop) -> None:
     @shop.app.job(max_attempts=3)
     def work(batch_id: str) -> None:

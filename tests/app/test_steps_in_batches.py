@@ -58,6 +58,7 @@ def test_async_step_inside_a_block_cannot_add_to_it(connected: App) -> None:
     assert (handle.info().attempts, REFUSAL in str(handle.info().reason), jobs.pages) == (1, True, [])
 
 
+@pytest.mark.costly
 @pytest.mark.second_run
 def test_step_inside_a_block_may_choose_the_jobs_and_enqueue_others(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)
@@ -139,6 +140,7 @@ def test_stored_error_leaves_every_other_batch_alone(app: App, inline: InlineWor
     }
 
 
+@pytest.mark.costly
 @pytest.mark.second_run
 def test_error_that_is_not_stored_leaves_the_batch_to_the_next_run(app: App, inline: InlineWorker) -> None:
     jobs = Pipeline(app)

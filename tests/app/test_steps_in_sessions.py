@@ -280,6 +280,7 @@ def test_statement_that_is_no_str_counts_if_it_writes(
     assert run(work) == run(awork) == outcome
 
 
+@pytest.mark.costly
 def test_transaction_that_a_test_has_begun_does_not_count(engine: sa.Engine) -> None:
     def work() -> None:
         write(session)

@@ -56,6 +56,7 @@ def test_async_jobs_share_the_loop_of_an_async_test(app: App, inline: InlineWork
     asyncio.run(check())
 
 
+@pytest.mark.costly
 def test_endless_chain_is_reported(app: App, inline: InlineWorker, monkeypatch: pytest.MonkeyPatch) -> None:
     @app.job(delay_seconds=60)
     def poll() -> None:
@@ -69,6 +70,7 @@ def test_endless_chain_is_reported(app: App, inline: InlineWorker, monkeypatch: 
         assert fresh.drain() == []
 
 
+@pytest.mark.costly
 def test_handles_can_be_dependencies(app: App, inline: InlineWorker) -> None:
     @app.job
     def step() -> None:
@@ -156,6 +158,7 @@ def test_results_can_be_awaited_together(app: App, inline: InlineWorker) -> None
     assert asyncio.run(check()) == [1, 1]
 
 
+@pytest.mark.costly
 def test_job_keeps_its_lease_while_it_waits_for_a_delayed_job(app: App, inline: InlineWorker) -> None:
     @app.job(delay_seconds=7200)
     async def child() -> int:
@@ -210,12 +213,14 @@ def test_errors_are_logged_instead_of_raised(app: App, inline: InlineWorker, cap
     assert "SystemExit: 3" in caplog.text
 
 
+@pytest.mark.costly
 def test_schedules_fire_when_the_time_is_given(app: App, inline: InlineWorker) -> None:
     app.job(kind="k", cron="0 * * * *")(lambda: None)
     assert inline.drain() == []
     assert [job.status for job in inline.drain(3 * 3600)] == ["completed"] * 3
 
 
+@pytest.mark.costly
 def test_late_tick_is_logged(app: App, inline: InlineWorker, caplog: pytest.LogCaptureFixture) -> None:
     app.job(kind="k", cron="0 * * * *", ttl_seconds=0.001)(lambda: None)
     other = app.job(kind="other")(lambda: None)
@@ -241,6 +246,7 @@ def test_weeks_of_retries_neither_stop_a_drain_nor_delete_its_jobs(
     assert [(job.status, job.attempts) for job in inline.drain()] == [("completed", 1), ("failed", 60)]
 
 
+@pytest.mark.costly
 def test_drain_skips_to_a_deadline(app: App, inline: InlineWorker) -> None:
     @app.job
     def run() -> None: ...
@@ -266,6 +272,7 @@ def test_check_is_refused_only_in_an_async_job(app: App) -> None:
         check.enqueue().result()
 
 
+@pytest.mark.costly
 def test_delay_of_over_a_day_ago_warns(app: App, inline: InlineWorker, caplog: pytest.LogCaptureFixture) -> None:
     @app.job
     def mix_up_times() -> None:

@@ -435,6 +435,7 @@ class Reminder(BaseModel):
     at: datetime = Field(default_factory=lambda: datetime.now(UTC))
 
 
+@pytest.mark.costly
 def test_dates_of_freezegun_are_accepted(app: App) -> None:
     echo = app.job(echo_of(tuple[datetime, dict[date, datetime], Reminder]))
     rebuild = AfterValidator(lambda day: date(day.year, day.month, day.day))
@@ -452,6 +453,7 @@ def test_dates_of_freezegun_are_accepted(app: App) -> None:
         assert echo_rebuilt.enqueue(real_day).result() == real_day
 
 
+@pytest.mark.costly
 def test_freezegun_excuses_no_other_conversion(app: App) -> None:
     class Day(date): ...
 

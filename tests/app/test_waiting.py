@@ -104,6 +104,7 @@ def test_poll_does_not_warn(app: App, caplog: pytest.LogCaptureFixture, timeout:
     assert list_warnings(caplog) == []
 
 
+@pytest.mark.costly
 def test_wait_outside_a_job_does_not_warn_and_makes_one_call(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
     queue.principal("web", "shop", conductor=True)
     app = App(queue.engine.url, profile=queue.profile, principal="web", project="shop")

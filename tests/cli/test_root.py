@@ -18,6 +18,7 @@ from tests.cli.helpers import UNKNOWN_ID, add_jobs, walk
 from tests.support.cli import Cli
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("columns", ["50", "80"])
 def test_help_is_complete_and_never_truncated(cli: Cli, columns: str) -> None:
     pages = {}
@@ -81,6 +82,7 @@ def imported_modules(stderr: str) -> set[str]:
     return {line.rpartition("|")[2].strip() for line in stderr.splitlines()}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("option", ["--version", "--help"])
 def test_version_and_help_load_no_command_and_no_library(cli: Cli, option: str) -> None:
     result = cli.process(option, env={"PYTHONPROFILEIMPORTTIME": "1"})
@@ -90,6 +92,7 @@ def test_version_and_help_load_no_command_and_no_library(cli: Cli, option: str) 
     assert not imported & {"asyncio", "pydantic", "redis", "rich", "shampoo_queue.cli.output"}
 
 
+@pytest.mark.costly
 def test_piped_call_skips_heavy_imports(cli: Cli) -> None:
     result = cli.process("call", "job_claim", "--as", "w", env={"PYTHONPROFILEIMPORTTIME": "1"})
     imported = imported_modules(result.err)
@@ -98,6 +101,7 @@ def test_piped_call_skips_heavy_imports(cli: Cli) -> None:
     assert not imported & {"rich", "starlette", "mcp", "shampoo_queue.worker"}
 
 
+@pytest.mark.costly
 def test_installed_script_prints_the_version() -> None:
     output = subprocess.check_output([Path(sys.executable).with_name("shampoo"), "--version"], text=True)
     assert re.fullmatch(r"shampoo \d+\.\d+\S*\n", output)

@@ -140,6 +140,7 @@ def test_claim_is_printed_when_durability_is_not_reached(cli: Cli) -> None:
     assert "not replicated:1" in result.err
 
 
+@pytest.mark.costly
 def test_operator_results_are_printed_when_durability_is_not_reached(cli: Cli) -> None:
     cli.env |= UNREACHABLE_DURABILITY
     issued = cli.run("--json", "token", "issue", "w")
@@ -174,6 +175,7 @@ def test_malformed_url_is_a_configuration_error(cli: Cli, url: str) -> None:
     assert cli.run("principal", "list", "--url", url).error == "2 configuration"
 
 
+@pytest.mark.costly
 def test_unsafe_server_settings_are_warnings(cli: Cli, unsafe: Server) -> None:
     result = cli.run("task", "list", "--url", unsafe.url)
     assert (result.status, result.json) == (0, {"tasks": [], "count": 0})
@@ -230,6 +232,7 @@ def test_wrong_password_error_names_the_host(cli: Cli, unsafe: Server) -> None:
     assert "password" in result.err
 
 
+@pytest.mark.costly
 def test_command_that_finds_nothing_names_the_embedded_queue_unless_it_was_chosen(cli: Cli, tmp_path: Path) -> None:
     env = {"SHAMPOO_URL": None, "SHAMPOO_PROFILE": None, "XDG_DATA_HOME": str(tmp_path)}
     folder = tmp_path / "shampoo_queue"

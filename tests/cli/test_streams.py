@@ -39,6 +39,7 @@ def interrupt(process: subprocess.Popen[bytes]) -> CliResult:
     return CliResult(process.returncode, out, err.decode())
 
 
+@pytest.mark.costly
 def test_arguments_and_output_are_utf8_in_the_c_locale(cli: Cli) -> None:
     env = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
     assert cli.process(*CREATE, "--payload", "ä€😀\x9b".encode(), env=env).status == 0
@@ -50,6 +51,7 @@ def test_closed_pipe_is_not_an_error(cli: Cli) -> None:
     assert "job.created" in cli.queue.events()
 
 
+@pytest.mark.costly
 def test_help_into_a_closed_stdout_is_not_an_error(cli: Cli) -> None:
     assert run_with_closed(cli, "1", "--help") == CliResult(0, b"", "")
 
@@ -102,6 +104,7 @@ def test_endless_or_unreadable_stdin_is_rejected(cli: Cli, mode: str, message: s
     assert message in result.err
 
 
+@pytest.mark.costly
 def test_closed_stdin_is_not_an_empty_payload(cli: Cli) -> None:
     assert run_with_closed(cli, "0", *CREATE, "--payload", "-").error == "1 invalid_argument"
 

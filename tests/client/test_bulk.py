@@ -124,6 +124,7 @@ def test_large_payloads_are_split_over_script_calls(client: Client) -> None:
     assert [claim.payload for claim in claims + client.claim_many(6)] == payloads
 
 
+@pytest.mark.costly
 @each_topology
 def test_bulk_calls_are_applied_once_after_a_script_flush(queue: Queue, client: Any, mode: ClientMode) -> None:
     client = mode.open(queue).client("c")

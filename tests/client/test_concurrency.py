@@ -96,6 +96,7 @@ def test_threads_share_a_client(queue: Queue, client: Client, threads: ThreadPoo
     assert_separate_identities(queue, processes=1)
 
 
+@pytest.mark.costly
 def test_concurrent_batches_claim_each_job_once(queue: Queue, client: Client, threads: ThreadPoolExecutor) -> None:
     client.create_many([JOB] * 200)
 
@@ -121,6 +122,7 @@ def test_one_of_many_concurrent_lane_changes_wins(queue: Queue, client: Client, 
     assert len(queue.events(lane_id)) == 6
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("holder", [None, "h" * 128], ids=["default-holder", "longest-holder"])
 def test_client_can_be_forked_while_in_use(queue: Queue, threads: ThreadPoolExecutor, holder: str | None) -> None:
     client = queue.principal("c", "p", conductor=True, holder=holder)
@@ -147,6 +149,7 @@ def test_client_can_be_forked_while_in_use(queue: Queue, threads: ThreadPoolExec
     assert_separate_identities(queue, processes=5)
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("client")
 def test_async_client_can_be_forked(queue: Queue) -> None:
     shampoo = AsyncShampoo.connect(queue.engine.url, profile=queue.profile, retry_seconds=0)

@@ -3,7 +3,11 @@
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.queue import Queue
+
+pytestmark = pytest.mark.costly
 
 # The thread stops inside pydantic's lock for a moment, and the main thread forks meanwhile.
 SCRIPT = """

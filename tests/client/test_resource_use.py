@@ -44,6 +44,7 @@ def test_sequential_calls_share_one_idempotency_record(queue: Queue, client: Cli
     assert sum(":replay:" in key for key in queue.contents()) == 2  # The client's and the operator's.
 
 
+@pytest.mark.costly
 def test_claim_cost_is_independent_of_the_backlog_of_other_kinds(queue: Queue, client: Client, clock: Clock) -> None:
     costs = []
     for backlog in (10, 500):

@@ -91,6 +91,7 @@ def test_finish_and_claim(queue: Queue, remote: Any, proxy: Proxy, fault: Kind) 
     assert (result.state, len(claims), queue.events().count("job.claimed")) == ("queued", 2, 4)
 
 
+@pytest.mark.costly
 def test_failed_continuation_keeps_the_outcomes(remote: Any, proxy: Proxy, clock: Clock) -> None:
     outcome = JobOutcome(remote.job_claim(), "released")
     remote.create_many([JOB | {"delay_seconds": 1}] * 100 + [{"kind": "late", "project": "p", "delay_seconds": 2}])

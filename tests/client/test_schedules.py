@@ -368,6 +368,7 @@ def test_schedule_stops_with_the_code_that_declares_it(clock: Clock, owner: Clie
     assert (fire(owner), owner.schedules()) == (0, [])
 
 
+@pytest.mark.costly
 def test_rolling_deployment_and_rollback(queue: Queue, clock: Clock, owner: Client) -> None:
     other = queue.principal("c2", "p", conductor=True)
     fired = fire(owner, OLD, replace=True) + fire(owner, NEW, replace=True)
@@ -412,6 +413,7 @@ def test_add_command_takes_the_job_options(queue: Queue) -> None:
     assert entry["options"] == {"priority": -3, "delay_seconds": 1.5, "group": "7", "group_limit": 2, "ttl_seconds": 9}
 
 
+@pytest.mark.costly
 def test_doctor_repairs_the_index(queue: Queue) -> None:
     owner = queue.principal("c", "p", conductor=True)
     owner.add_schedule("s", **OLD)
@@ -422,6 +424,7 @@ def test_doctor_repairs_the_index(queue: Queue) -> None:
     assert (Cli(queue).run("doctor").status, [entry["name"] for entry in owner.schedules()]) == (0, ["s"])
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("grants", [("*",), ("p:", "p", "p-2")])
 def test_removal_between_pages_skips_no_schedule(queue: Queue, grants: tuple[str, ...]) -> None:
     projects = ("p", "p-1", "p-2", "p:")

@@ -33,6 +33,7 @@ def test_similar_principal_and_project_names_stay_separate(queue: Queue) -> None
         assert not client.job_claim()
 
 
+@pytest.mark.costly
 def test_similar_kinds_stay_separate(queue: Queue) -> None:
     projects = ("p", "p:", "p%3A")
     client = queue.principal("c", *projects, conductor=True)
@@ -42,6 +43,7 @@ def test_similar_kinds_stay_separate(queue: Queue) -> None:
         assert not client.job_claim(kind=kind)
 
 
+@pytest.mark.costly
 def test_lane_fields_accept_any_name(queue: Queue) -> None:
     conductor = queue.principal("c", *NAMES, conductor=True)
     for name in NAMES:
@@ -126,6 +128,7 @@ def test_corrupt_job_is_quarantined_until_restored(
     assert client.job_claim().job_id == corrupt
 
 
+@pytest.mark.costly
 def test_leases_survive_a_restart_of_the_embedded_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     queue = Queue(Engine("embedded", "embedded://./data", lambda: None))

@@ -84,6 +84,7 @@ def test_timeout_returns_an_empty_claim_and_unregisters(queue: Queue, fake_time:
     assert not Waiters(queue).expiries()
 
 
+@pytest.mark.costly
 def test_blocking_pop_times_out(queue: Queue, client: Client, mode: ClientMode) -> None:
     shampoo = mode.open(queue)
     for timeout in (0.0001, 0.05):  # Rounding down to 0 would make BLPOP block forever.
@@ -235,6 +236,7 @@ async def run_loop_iterations(count: int) -> None:
         await asyncio.sleep(0)
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("client")
 def test_wait_can_be_cancelled_at_any_step(queue: Queue) -> None:
     """A cancellation that was swallowed during a send would leave the wait running."""
@@ -257,6 +259,7 @@ def test_wait_can_be_cancelled_at_any_step(queue: Queue) -> None:
         asyncio.run(cancel_after(iterations))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("rounds", [30, pytest.param(200, marks=pytest.mark.slow)])
 def test_cancelled_waits_neither_lose_nor_duplicate_jobs(
     queue: Queue, client: Client, clock: Clock, rounds: int
@@ -294,6 +297,7 @@ def test_successive_waits_alternate_between_kinds(client: Client) -> None:
     assert "".join(client.claim_wait(["a", "empty", "b"]).kind for _ in range(6)) in ("ababab", "bababa")
 
 
+@pytest.mark.costly
 def test_waiting_does_not_draw_from_the_global_generator(queue: Queue) -> None:
     client = queue.principal("w", "")
     state = random.getstate()

@@ -68,6 +68,7 @@ def test_watchers_over_the_limit_poll(queue: Queue, client: Client) -> None:
     assert [watch(client, job_id, str(n)) for n in range(101)] == [8_000] * 100 + [500]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("engine, count", [("embedded", 500), ("memory", 2)], indirect=["engine"])
 def test_async_waiters_share_one_listener(queue: Queue, client: Client, count: int) -> None:
     job_ids, padding = queue.create(client, count, project="p"), "é" * (20_000 // count)
@@ -88,6 +89,7 @@ def test_async_waiters_share_one_listener(queue: Queue, client: Client, count: i
     asyncio.run(main())
 
 
+@pytest.mark.costly
 def test_async_wait_ends_on_timeout_and_on_close(queue: Queue, client: Client) -> None:
     first, second = queue.create(client, 2, project="p")
 

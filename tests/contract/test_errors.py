@@ -140,6 +140,7 @@ def test_every_error_has_its_message_and_writes_nothing(queue: Queue, clock: Clo
         assert message in (messages or {error_type().message})
 
 
+@pytest.mark.costly
 def test_only_a_fixed_message_may_repeat_its_code(queue: Queue, clock: Clock) -> None:
     for code, call in failing_calls(queue, clock).items():
         message = rejected(queue, code, call).message

@@ -218,6 +218,7 @@ def test_entity_history_matches_the_profile_history(queue: Queue, clock: Clock) 
         assert queue.shampoo.history(entity_id, after=own[-1].id) == []
 
 
+@pytest.mark.costly
 @single_backend
 def test_page_size_is_capped_except_for_one_entity(queue: Queue) -> None:
     registry = queue.shampoo.registry

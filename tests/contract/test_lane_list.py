@@ -113,6 +113,7 @@ def test_visibility_follows_participation_and_grants(queue: Queue, grant: str | 
     assert list_ids(queue, worker) == list_ids(queue, worker, quorum_id=quorum_id) == []
 
 
+@pytest.mark.costly
 def test_lanes_are_filtered_and_listed_newest_first(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", "a", "b", conductor=True), queue.principal("w", "a", "b")
     quorums = [quorum_with(queue, "w", project=project) for project in ("a", "b", "a")]
@@ -130,6 +131,7 @@ def test_lanes_are_filtered_and_listed_newest_first(queue: Queue, clock: Clock) 
         assert list_ids(queue, client, quorum_id=quorums[1], project="a") == []
 
 
+@pytest.mark.costly
 @single_backend
 def test_order_holds_across_many_quorums_and_states(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)

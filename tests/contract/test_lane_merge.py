@@ -65,6 +65,7 @@ def test_access_by_role(queue: Queue) -> None:
     assert results == expected_by_role("denied", bare_conductor="done", conductor="done", star_conductor="done")
 
 
+@pytest.mark.costly
 def test_each_outcome_has_its_preconditions(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)

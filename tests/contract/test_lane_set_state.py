@@ -1,5 +1,7 @@
 """``lane_set_state``: a conductor changes a lane's execution state."""
 
+import pytest
+
 from shampoo_queue.contract.states import LaneState
 from tests.contract.helpers import (
     MISSING,
@@ -60,6 +62,7 @@ def test_access_by_role(queue: Queue) -> None:
     assert results == expected_by_role("denied", bare_conductor="done", conductor="done", star_conductor="done")
 
 
+@pytest.mark.costly
 def test_only_legal_transitions_are_accepted(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)

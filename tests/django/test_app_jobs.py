@@ -127,6 +127,7 @@ def test_test_is_refused_without_our_app(app: App, ship: Any, is_test_case: bool
         assert handle.result() == 3
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("is_test", [False, True])
 def test_database_without_an_outbox_is_named_with_its_cure(
     site: Site, ship: Any, is_test: bool, request: pytest.FixtureRequest
@@ -191,6 +192,7 @@ def test_request_that_has_the_pools_only_connection_closes_its_batch(app: App, s
         app.close()
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("_under_test")
 def test_test_cases_own_transaction_does_not_count(app: App, ship: Any) -> None:
     class Orders(test.TestCase):

@@ -80,6 +80,7 @@ def test_job_under_app_testing_sends_no_task_to_the_real_queue(site: Site, in_tr
     assert not get_model().objects.exists()
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("_under_test")
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_job_under_app_testing_may_use_the_private_queue(site: Site, in_transaction: bool) -> None:

@@ -114,6 +114,7 @@ def test_task_survives_a_crash_after_the_commit(site: Site) -> None:
     assert (site.tasks.calls, list_outbox()) == ([("kept",)], [])
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("was_connected", [False, True])
 def test_producer_sends_its_tasks_in_order_after_an_outage(site: Site, server: Server, was_connected: bool) -> None:
     if was_connected:
@@ -131,6 +132,7 @@ def test_producer_sends_its_tasks_in_order_after_an_outage(site: Site, server: S
     assert site.tasks.calls == [(0,)] * was_connected + [(1,), (2,), (3,)]
 
 
+@pytest.mark.costly
 def test_closed_idle_connection_delays_no_task(site: Site, server: Server) -> None:
     with patch.object(api.default_task_backend.outbox(), "sweeper"):
         for _ in range(2):
@@ -140,6 +142,7 @@ def test_closed_idle_connection_delays_no_task(site: Site, server: Server) -> No
             server.call("CLIENT", "KILL", "TYPE", "normal")
 
 
+@pytest.mark.costly
 def test_running_worker_sends_what_is_left(site: Site) -> None:
     def crash_after_a_commit() -> None:
         with closing(connections["default"]), commit_without_sending():
@@ -170,6 +173,7 @@ def test_next_producer_sends_what_is_left(site: Site) -> None:
     assert list_job_ids(site) == sorted([left.id, fresh.id])
 
 
+@pytest.mark.costly
 def test_worker_that_may_not_create_jobs_says_so_and_works(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     site.tasks.echo.enqueue("sent")
     site.stop_sweeping()
@@ -185,6 +189,7 @@ def test_worker_that_may_not_create_jobs_says_so_and_works(site: Site, caplog: p
     assert site.tasks.calls == [("sent",), ("left",)]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("other", [{"project": "blog"}, {"profile": "staging"}, {"backend": "second"}])
 def test_row_goes_only_to_its_own_destination(
     site: Site, server: Server, caplog: pytest.LogCaptureFixture, other: dict[str, Any]
@@ -201,6 +206,7 @@ def test_row_goes_only_to_its_own_destination(
     assert f"nothing sends those of backend default, profile {site.queue.profile}, project shop" in caplog.text
 
 
+@pytest.mark.costly
 def test_worker_with_several_profiles_sends_to_each(site: Site, server: Server) -> None:
     for profile in ("eu", "us"):
         site.configure(url=server.url, principal=None, profile=profile)
@@ -214,6 +220,7 @@ def test_worker_with_several_profiles_sends_to_each(site: Site, server: Server) 
             assert len(queue.ops.jobs().entries) == 1
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("site", ["http"], indirect=True)
 @pytest.mark.parametrize("is_reachable", [True, False])
 def test_direct_worker_sends_the_row_of_a_producer_with_a_token(site: Site, is_reachable: bool) -> None:
@@ -298,6 +305,7 @@ def test_sweep_waits_for_a_database_that_is_still_open(site: Site) -> None:
     assert (list_job_ids(site), list_outbox()) == ([result.id], [])
 
 
+@pytest.mark.costly
 def test_outage_loses_nothing_if_only_one_database_has_the_table(site: Site, server: Server) -> None:
     call_command("migrate", "shampoo", "zero", database="default", verbosity=0)
     server.kill()
@@ -311,6 +319,7 @@ def test_outage_loses_nothing_if_only_one_database_has_the_table(site: Site, ser
     assert site.tasks.calls == [(False,)]
 
 
+@pytest.mark.costly
 def test_check_warns_until_the_migration_has_run(site: Site) -> None:
     assert list_warnings(*ALIASES) == []
     for alias in ALIASES:
@@ -390,6 +399,7 @@ def test_rows_send_no_model_signals(site: Site) -> None:
     assert (senders, list_outbox()) == ([], [])
 
 
+@pytest.mark.costly
 def test_any_text_survives_the_character_set(site: Site) -> None:
     text = "Łukasz 🧴" * 20_000  # also more than MySQL's TEXT holds
     site.queue.shampoo.registry.grant("web", "Łódź")
@@ -400,6 +410,7 @@ def test_any_text_survives_the_character_set(site: Site) -> None:
     assert site.tasks.calls == [(text,)]
 
 
+@pytest.mark.costly
 def test_migration_keeps_a_row_of_a_project_outside_ascii(site: Site) -> None:
     site.queue.shampoo.registry.grant("web", "café")
     site.configure(project="café")
@@ -412,6 +423,7 @@ def test_migration_keeps_a_row_of_a_project_outside_ascii(site: Site) -> None:
     assert site.tasks.calls == [()]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("in_block", [False, True])
 def test_connection_with_autocommit_off_is_in_a_transaction(site: Site, in_block: bool) -> None:
     transaction.set_autocommit(False)
@@ -490,6 +502,7 @@ def test_database_without_rows_of_its_own_alias_gets_no_write(site: Site) -> Non
     )
 
 
+@pytest.mark.costly
 def test_second_database_belongs_to_the_queue_of_the_one_for_writes(site: Site, server: Server) -> None:
     with override_settings(
         DATABASE_ROUTERS=[SimpleNamespace(db_for_write=lambda *_, **__: "other", db_for_read=lambda *_, **__: "other")]
@@ -532,6 +545,7 @@ def test_row_of_a_tenants_request_goes_where_the_sweeps_read(site: Site, has_own
     assert site.tasks.calls == [(), ()]
 
 
+@pytest.mark.costly
 def test_rows_stay_with_their_queue_until_another_adopts_them(
     site: Site, server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:

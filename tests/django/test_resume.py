@@ -73,6 +73,7 @@ def test_task_cannot_go_past_the_error_of_a_step(site: Site, monkeypatch: pytest
     assert "cannot go past the step 'quote'" in str(site.client.job(result.id).reason)
 
 
+@pytest.mark.costly
 def test_running_step_of_an_async_task_finishes_after_its_error(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     async def refund(order: str) -> None:
         job = current_job()

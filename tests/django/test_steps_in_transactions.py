@@ -23,6 +23,7 @@ def run(function: Callable[[], Any]) -> JobInfo:
         return worker.drain()[0]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("alias", ["default", "other"])
 @pytest.mark.parametrize(
     "use",
@@ -44,6 +45,7 @@ def test_job_fails_at_once_inside_atomic(alias: str, use: Callable[[Job], Any]) 
     assert (job.status, job.attempts) == ("failed", 1) and "put the whole transaction inside a step" in str(job.reason)
 
 
+@pytest.mark.costly
 def test_step_that_leaves_its_transaction_open_is_not_stored() -> None:
     def work() -> None:
         try:
@@ -60,6 +62,7 @@ def test_transaction_inside_a_step_and_that_of_a_test_case_are_allowed() -> None
         assert run(lambda: current_job().step("book", transaction.atomic(lambda: 7))).result == "7"
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("replica")
 def test_transaction_on_a_replica_allows_steps_unless_another_is_open() -> None:
     def report() -> str:
@@ -71,6 +74,7 @@ def test_transaction_on_a_replica_allows_steps_unless_another_is_open() -> None:
     assert "open transaction" in str(run(lambda: transaction.atomic(report)()).reason)
 
 
+@pytest.mark.costly
 @pytest.mark.second_run
 @pytest.mark.usefixtures("replica")
 @pytest.mark.parametrize("way", ["step", "cursor", "batch"])
@@ -102,6 +106,7 @@ def test_interruption_in_a_replicas_transaction_loses_no_job(way: str) -> None:
     assert sent == [7]
 
 
+@pytest.mark.costly
 def test_job_that_sends_with_autocommit_off_is_not_retried() -> None:
     def work() -> None:
         transaction.set_autocommit(False)

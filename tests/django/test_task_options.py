@@ -48,6 +48,7 @@ def test_retries(site: Site, defaults: dict[str, Any], own: Any, attempts: int) 
     assert (result.status, result.attempts, len(result.errors)) == ("FAILED", attempts, attempts)
 
 
+@pytest.mark.costly
 def test_result_counts_more_attempts_than_a_job_logs(site: Site) -> None:
     task_options(max_attempts=30, backoff=[0])(site.tasks.succeed_on)
     result = site.run(site.tasks.succeed_on, 28)
@@ -64,6 +65,7 @@ def test_time_limit_of_one_task(site: Site, options: Any, attempts: int) -> None
     assert "time limit of 0.05 s" in result.errors[-1].traceback
 
 
+@pytest.mark.costly
 def test_alias_has_the_options_of_its_task(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     task = task_options(time_limit=0.05, max_attempts=2, backoff=[0])(site.tasks.outlast_the_lease)
     monkeypatch.setattr(site.tasks, "old_name", task, raising=False)

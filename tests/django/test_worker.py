@@ -108,6 +108,7 @@ def test_retry_waits_for_the_backoff(site: Site, clock: Clock) -> None:
     assert (result.status, result.attempts) == ("SUCCESSFUL", 2)
 
 
+@pytest.mark.costly
 def test_huge_error_is_cut_before_the_receivers_get_it(site: Site) -> None:
     lengths = []
 

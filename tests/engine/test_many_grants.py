@@ -46,6 +46,7 @@ def test_idle_worker_is_woken_only_for_its_tenants(queue: Queue, app: Client) ->
     assert queue.command("LLEN", queue.key("wake", "idle")) == 1
 
 
+@pytest.mark.costly
 def test_queries_show_every_tenant_and_no_other_project(app: Client, rival: Client) -> None:
     active = TENANTS[::4]
     app.create_many({"kind": kind, "project": project} for project in active for kind in ("k", "l"))
@@ -63,11 +64,13 @@ def test_queries_show_every_tenant_and_no_other_project(app: Client, rival: Clie
     assert {job.project for job in app.execute(list_jobs(app.caller, kind="k")).entries} == set(active[-100:])
 
 
+@pytest.mark.costly
 def test_routine_check_reads_only_the_grants_that_it_asks_for(app: Client) -> None:
     assert app.execute(find_grants(app.caller, [TENANTS[5], "other"])) == ([TENANTS[5]], False)
     assert app.grants() == TENANTS
 
 
+@pytest.mark.costly
 def test_interrupted_registration_is_completed_by_repeating_it(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("app", grants=TENANTS[:1_000])
@@ -80,6 +83,7 @@ def test_interrupted_registration_is_completed_by_repeating_it(queue: Queue) -> 
             registry.add_principal("app", **other)
 
 
+@pytest.mark.costly
 def test_doctor_compares_grants_that_fill_several_pages_of_events(unaudited: Queue) -> None:
     unaudited.principal("app", *TENANTS)
     assert admin.doctor(unaudited.shampoo) == []

@@ -25,6 +25,8 @@ from tests.support.sample_jobs import (
     exhaust_job,
 )
 
+pytestmark = pytest.mark.costly
+
 
 def commands_per_call(queue: Queue, operation: Operation[Any], pattern: str = r"[hzx]\w+") -> list[int]:
     """Run a query and return how many data reads each of its script calls made."""

@@ -19,6 +19,8 @@ from tests.operations.waiters import Waiters
 from tests.support.queue import Engine, Queue
 from tests.support.retention import set_retention
 
+pytestmark = pytest.mark.costly
+
 # The small backlog must fill every page that the workload reads.
 SMALL, LARGE = 300, 1_500
 TOLERANCE = 1.25

@@ -16,6 +16,8 @@ from tests.contract.helpers import PROJECT, create_lane, quorum_with
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server
 
+pytestmark = pytest.mark.costly
+
 
 @pytest.fixture(params=["valkey", "redis"])
 def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:

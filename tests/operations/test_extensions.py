@@ -52,6 +52,7 @@ def test_examples_match_the_schemas(tool: contract.Tool) -> None:
     tool.result.model_validate(tool.example_result)
 
 
+@pytest.mark.costly
 def test_results_match_the_schemas(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     jobs = call(queue, "star", "job_list", {"limit": 100})["jobs"]
@@ -173,6 +174,7 @@ def test_null_optional_arguments_count_as_omitted(queue: Queue) -> None:
     assert call(queue, "a", "job_list", nulls)["jobs"] == call(queue, "a", "job_list")["jobs"] != []
 
 
+@pytest.mark.costly
 def test_executor_needs_only_arguments(queue: Queue, clock: Clock) -> None:
     clients = add_principals(queue)
     boss, agent = clients["boss"], clients["a"]

@@ -120,6 +120,7 @@ def test_pause_releases_its_claims_a_hundred_at_a_time(queue: Queue, client: Cli
     assert release("many", 60) == release("one", 1)
 
 
+@pytest.mark.costly
 def test_command_walks_a_long_history_of_one_entity_once(queue: Queue) -> None:
     queue.shampoo.registry.add_principal("w", grants=[f"shop{number}" for number in range(1_000)])
     for number in range(50):

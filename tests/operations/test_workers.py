@@ -87,6 +87,7 @@ def test_crashed_workers_expire_and_are_cleared(queue: Queue, clock: Clock) -> N
     assert queue.command("HLEN", queue.key("heartbeats", "w")) == queue.command("ZCARD", queue.key("workers")) == 1
 
 
+@pytest.mark.costly
 def test_crashed_workers_leave_room_for_new_ones(queue: Queue, clock: Clock) -> None:
     client = queue.principal("w", "a")
     for n in range(1_000):
@@ -106,6 +107,7 @@ def test_viewer_must_cover_all_grants_of_a_worker(queue: Queue) -> None:
     assert listed(clients["*"]) == ["w", "wa", "wab", "wx"]
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("clock")
 def test_storage_per_principal_is_bounded(queue: Queue) -> None:
     client = queue.principal("w", "a")

@@ -88,6 +88,7 @@ def test_close_checks_the_rows_of_all_runs(service: Service, closes_in_transacti
     assert service.count_rows() == 0
 
 
+@pytest.mark.costly
 def test_close_waits_for_a_follow_up_that_is_the_only_row(service: Service) -> None:
     @service.app.job(backoff=[0])
     def split() -> None:
@@ -106,6 +107,7 @@ def test_close_waits_for_a_follow_up_that_is_the_only_row(service: Service) -> N
     assert (list_statuses(service.app), service.combined) == (["completed"], [[1]])
 
 
+@pytest.mark.costly
 def test_close_of_an_earlier_run_leaves_the_batch_to_the_present_one(service: Service) -> None:
     @service.app.job(backoff=[0])
     def split() -> None:
@@ -120,6 +122,7 @@ def test_close_of_an_earlier_run_leaves_the_batch_to_the_present_one(service: Se
     assert (handle.info().status, service.combined, service.count_rows()) == ("completed", [[1, 2]], 0)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("change", ["none", "job", "job after the block"])
 def test_closed_batch_refuses_a_new_job_before_it_becomes_a_row(service: Service, change: str) -> None:
     @service.app.job(backoff=[0])
@@ -139,6 +142,7 @@ def test_closed_batch_refuses_a_new_job_before_it_becomes_a_row(service: Service
     assert change == "none" or "closed it without this job" in (handle.info().reason or "")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("is_committed", [True, False])
 def test_later_run_can_wait_for_a_batch_whose_close_is_committed(

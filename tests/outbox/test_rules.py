@@ -262,6 +262,7 @@ def test_rejected_or_damaged_row_stays_is_reported_and_blocks_no_other(
     assert "jobs are stuck in the outbox" in caplog.text and "s3cret" not in caplog.text
 
 
+@pytest.mark.costly
 def test_options_text_and_context_survive_the_outbox(shop: Shop, database: Database) -> None:
     context = {"request": "ü"}
     shop.app.on_enqueue(lambda: context)
@@ -322,6 +323,7 @@ def test_dependents_and_handle_follow_the_job_that_has_the_unique_key(
         assert (child.info().blocked_by, grandchild.info().blocked_by) == ([existing.job_id], [child.job_id])
 
 
+@pytest.mark.costly
 def test_dependent_that_is_left_to_a_sweep_follows_the_existing_job(shop: Shop, database: Database) -> None:
     existing = shop.ship.options(unique_key="k").enqueue(1)
     with database.commit_without_sending() as transaction:
@@ -358,6 +360,7 @@ def test_job_with_a_unique_key_gives_out_only_an_id_that_exists(
         assert ({handle.job_id}, database.read_rows()) == (shop.list_job_ids(), [])
 
 
+@pytest.mark.costly
 def test_in_an_outage_only_a_job_without_a_unique_key_has_an_id(
     open_shop: OpenShop, database: Database, server: Server
 ) -> None:
@@ -396,6 +399,7 @@ def test_job_cannot_follow_one_that_was_rolled_back(shop: Shop, database: Databa
     assert (shop.list_job_ids(), database.read_rows()) == ({kept.job_id}, [])
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("closes_inside", [False, True])
 def test_batch_closes_only_after_its_jobs_were_sent(
     shop: Shop, database: Database, queue: Queue, closes_inside: bool
@@ -421,6 +425,7 @@ def test_batch_closes_only_after_its_jobs_were_sent(
     assert (batch.info().status, batch.info().total, database.read_rows()) == ("running", 2, [])
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("is_left", [False, True])
 def test_job_that_fills_a_batch_in_transactions_is_safe_to_repeat(
     open_shop: OpenShop, database: Database, queue: Queue, is_left: bool
@@ -451,6 +456,7 @@ def test_job_that_fills_a_batch_in_transactions_is_safe_to_repeat(
     assert runs[0] == runs[1] and runs[0][2].info().project == "acme"
 
 
+@pytest.mark.costly
 def test_app_keeps_no_jobs_of_earlier_batches_in_memory(shop: Shop, database: Database) -> None:
     def count_shipments() -> int:
         gc.collect()
@@ -493,6 +499,7 @@ def test_job_ends_only_after_what_it_added_to_its_own_batch_was_sent(shop: Shop,
     assert (batch.info().status, batch.info().total, database.read_rows()) == ("completed", 2, [])
 
 
+@pytest.mark.costly
 def test_knowing_a_batch_does_not_give_the_seeds_of_its_jobs(shop: Shop, database: Database, queue: Queue) -> None:
     stranger = queue.principal("stranger", "other", conductor=True)
 
@@ -509,6 +516,7 @@ def test_knowing_a_batch_does_not_give_the_seeds_of_its_jobs(shop: Shop, databas
     assert shop.app.run(burst=True).completed == 2
 
 
+@pytest.mark.costly
 def test_row_goes_only_to_the_queue_that_it_was_meant_for(
     open_shop: OpenShop, shop: Shop, database: Database, server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -542,6 +550,7 @@ def test_producer_takes_no_row_of_an_unknown_queue_before_a_worker_has_run(
     assert database.read_rows() == []
 
 
+@pytest.mark.costly
 def test_client_with_only_a_token_sends_its_jobs(open_shop: OpenShop, database: Database, queue: Queue) -> None:
     with RunningServer(queue.engine.url) as http:
         shop = open_shop(url=http.url, token=queue.shampoo.registry.issue_token("web").token, profile=None)

@@ -192,6 +192,7 @@ def test_session_overrides_an_earlier_on_commit(shop: Shop, shop_engine: sa.Engi
     assert shop.list_job_ids() == set()
 
 
+@pytest.mark.costly
 def test_command_lists_discards_and_adopts(
     shop: Shop,
     shop_engine: sa.Engine,
@@ -248,6 +249,7 @@ def test_session_that_joins_a_transaction_waits_for_that(shop: Shop, shop_engine
     assert shop.list_job_ids() == {handle.job_id}
 
 
+@pytest.mark.costly
 def test_batch_cannot_close_inside_the_transaction_that_a_session_joined(shop: Shop, shop_engine: sa.Engine) -> None:
     batch = shop.app.batch("b")
     with shop_engine.connect() as connection, connection.begin():
@@ -556,6 +558,7 @@ def test_guides_example_creates_its_job(shop_engine: sa.Engine, monkeypatch: pyt
         assert names["handle"].info().status == "queued"
 
 
+@pytest.mark.costly
 def test_app_imports_no_database_library() -> None:
     code = "import sys, shampoo_queue; shampoo_queue.App(); assert not {'django', 'sqlalchemy'} & sys.modules.keys()"
     subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True)

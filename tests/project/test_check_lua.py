@@ -8,6 +8,8 @@ import pytest
 from scripts.check_lua import find_problems
 from shampoo_queue.transport import scripts
 
+pytestmark = pytest.mark.costly
+
 
 @pytest.mark.parametrize(
     ("name", "source", "expected"),

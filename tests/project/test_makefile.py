@@ -69,6 +69,7 @@ def test_only_the_quick_run_leaves_out_costly_tests(tmp_path: Path, arguments: s
     assert re.findall('-m "(.*)"', pytest_command) == selection
 
 
+@pytest.mark.costly
 def test_changed_ceilings_reinstall(tmp_path: Path) -> None:
     venv = create_venv(tmp_path, 15)
     (venv / ".test").touch()
@@ -77,6 +78,7 @@ def test_changed_ceilings_reinstall(tmp_path: Path) -> None:
     assert "-m pip" in list_commands(venv, *arguments, "--what-if=tests/constraints.txt")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("target", ["demo", "test", "docs", "generate", "fuzz", "wheel"])
 def test_missing_pip_is_installed_first_and_nothing_is_upgraded(tmp_path: Path, target: str) -> None:
     venv = create_venv(tmp_path, 15)
@@ -87,6 +89,7 @@ def test_missing_pip_is_installed_first_and_nothing_is_upgraded(tmp_path: Path, 
     assert "ensurepip" not in list_commands(venv, target)
 
 
+@pytest.mark.costly
 def test_demo_applies_the_ceilings_only_to_a_new_installation(tmp_path: Path) -> None:
     venv = create_venv(tmp_path, 15)
     assert "-c tests/constraints.txt" in list_commands(venv, "demo")
@@ -127,6 +130,7 @@ def test_named_python_is_preferred_and_a_later_one_accepted(
     assert f"\n{chosen} -m venv" in list_commands(tmp_path, "demo")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("target", ["demo", "test"])
 def test_failure_to_install_orjson_is_explained(tmp_path: Path, target: str) -> None:
     venv = create_venv(tmp_path, 15)

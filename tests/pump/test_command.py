@@ -48,6 +48,7 @@ def test_burst_sends_signed_deliveries_and_leaks_no_secret(
     assert not [text for text in SENSITIVE if text in output]
 
 
+@pytest.mark.costly
 def test_terminal_has_a_line_per_delivery_and_none_from_other_libraries(
     queue: Queue, tmp_path: Path, sink: Sink, producer: Producer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -148,6 +148,7 @@ def test_a_204_with_a_body_is_completed(sink: Sink) -> None:
     assert send(sink.on("/", raw(b"HTTP/1.1 204 No\r\nContent-Length: 5\r\n\r\nhello"))).text == "http:204"
 
 
+@pytest.mark.costly
 def test_large_bodies_are_neither_read_to_the_end_nor_decompressed(sink: Sink, monkeypatch: pytest.MonkeyPatch) -> None:
     bomb = status(200, ["Content-Encoding: gzip"], zlib.compress(bytes(32 << 20), wbits=31))
     monkeypatch.setattr("shampoo_queue.pump.deliver.BODY_SECONDS", 3600)
@@ -379,6 +380,7 @@ def test_https_is_tunneled_through_the_proxy_without_its_credentials(certificate
     assert seen == [("CONNECT", True), ("POST", False)]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_abandoned_request_is_closed_before_its_slot_is_free(sink: Sink, is_cancelled: bool) -> None:
     async def main() -> None:
@@ -392,6 +394,7 @@ def test_abandoned_request_is_closed_before_its_slot_is_free(sink: Sink, is_canc
     asyncio.run(main())
 
 
+@pytest.mark.costly
 def test_hanging_tls_handshake_times_out(sink: Sink) -> None:
     # The sink speaks plain HTTP, so it never replies to the ClientHello.
     result = send(f"https://127.0.0.1:{sink.port}/", timeout_seconds=0.2)

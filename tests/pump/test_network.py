@@ -125,6 +125,7 @@ def test_public_address_is_allowed(text: str) -> None:
     assert blocked_reason(ipaddress.ip_address(text)) is None
 
 
+@pytest.mark.costly
 @given(st.ip_addresses())
 def test_everything_python_considers_non_global_is_blocked(address: Address) -> None:
     wraps = isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None

@@ -87,6 +87,7 @@ async def test_wait_for_a_lookup_is_not_taken_from_the_request(
     assert (result.text, result.duration_ms) == ("http:200", 0)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "has_proxy, open_files, threads",
     [(False, 65_536, 1_024), (False, resource.RLIM_INFINITY, 1_024), (False, 1_024, 256), (True, 65_536, 256)],
@@ -190,6 +191,7 @@ async def test_each_connection_looks_up_the_proxy_by_itself(
 # CPU
 
 
+@pytest.mark.costly
 @in_event_loop
 async def test_burst_with_little_cpu_loses_no_attempt(
     queue: Queue, producer: Producer, sink: Sink, monkeypatch: pytest.MonkeyPatch
@@ -220,6 +222,7 @@ async def test_lookups_that_end_together_cause_no_timeout(monkeypatch: pytest.Mo
     assert max(result.duration_ms for result in results) < 10_000
 
 
+@pytest.mark.costly
 def test_delivery_with_an_open_connection_passes_those_without(queue: Queue, producer: Producer) -> None:
     sender = Sender(allowed=LOOPBACK, resolve=resolve_to_loopback)
     with (
@@ -265,6 +268,7 @@ def test_one_more_connection_stays_idle_for_each_waiting_delivery(
         assert sink.connections == connections
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("scheme", ["https", "http"], ids=["in TLS", "before the reply"])
 def test_hanging_receivers_take_slots_but_no_turns(queue: Queue, producer: Producer, sink: Sink, scheme: str) -> None:
     sink.on("/hang", hang)  # it speaks plain HTTP, so it never replies to a ClientHello
@@ -281,6 +285,7 @@ def test_hanging_receivers_take_slots_but_no_turns(queue: Queue, producer: Produ
 # Shutdown
 
 
+@pytest.mark.costly
 def test_stop_returns_waiting_deliveries_without_using_an_attempt(
     queue: Queue, producer: Producer, sink: Sink, dns: Dns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -296,6 +301,7 @@ def test_stop_returns_waiting_deliveries_without_using_an_attempt(
     assert not sink.requests
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("connects", [0, 8], ids=["start", "connect"])
 def test_stop_returns_deliveries_that_wait_for_the_pacer(
     queue: Queue, producer: Producer, sink: Sink, connects: int

@@ -229,6 +229,7 @@ def test_header_injection_is_rejected(value: str) -> None:
     assert "must be printable ASCII" in parse_error(make_payload(headers={"X-A": value}))
 
 
+@pytest.mark.costly
 @given(st.text(), st.text(), st.text(), st.dictionaries(st.text(), st.text(), max_size=3), st.text())
 def test_arbitrary_input_yields_safe_headers_or_bad_payload(
     uri: str, method: str, body: str, headers: dict[str, str], noise: str

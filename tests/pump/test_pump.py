@@ -69,6 +69,7 @@ def test_unreachable_host_uses_all_attempts(queue: Queue, producer: Producer) ->
     assert (job.reason, job.attempts) == ("no attempts left: network: connection failed", 5)
 
 
+@pytest.mark.costly
 def test_body_is_sent_and_signed_byte_for_byte_on_every_attempt(queue: Queue, producer: Producer, sink: Sink) -> None:
     templates = [
         '{"uri": "URI", "text": "žluťoučký 🐎 \\u00e9 \u2028"}\n',
@@ -87,6 +88,7 @@ def test_body_is_sent_and_signed_byte_for_byte_on_every_attempt(queue: Queue, pr
         Webhook(SECRET).verify(request.body, request.headers, json_parse=False)
 
 
+@pytest.mark.costly
 def test_retry_gets_a_fresh_timestamp(queue: Queue, producer: Producer, sink: Sink) -> None:
     with run_pump(queue):
         producer.wait(producer.create(sink.on("/", status(503, ["Retry-After: 1"]), 200)))
@@ -114,6 +116,7 @@ def test_interrupted_delivery_closes_its_connection(queue: Queue, producer: Prod
     assert producer.client.job(job_id).attempts == 0
 
 
+@pytest.mark.costly
 def test_request_times_out(queue: Queue, sink: Sink, producer: Producer) -> None:
     job_id = producer.create(sink.on("/", hang))
     with run_pump(queue, sender=Sender(allowed=LOOPBACK, timeout_seconds=0.1)):

@@ -46,6 +46,7 @@ def test_delivery_and_its_group_wait_without_using_an_attempt(
     assert producer.client.job(job_id).status == "completed"
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("headers", [[], ["Retry-After: soon"]])
 def test_wait_grows_without_retry_after(queue: Queue, producer: Producer, sink: Sink, headers: list[str]) -> None:
     clock = queue.stop_clock()
@@ -97,6 +98,7 @@ def test_endless_refusals_count_after_a_day_and_fail_the_job(queue: Queue, produ
     assert (job.status, job.reason) == ("failed", "no attempts left: http:429")
 
 
+@pytest.mark.costly
 def test_pump_over_http_knows_the_jobs_age(queue: Queue, producer: Producer, sink: Sink) -> None:
     clock = queue.stop_clock()
     job_id = producer.create(sink.on("/", WAIT_A_MINUTE))

@@ -44,6 +44,7 @@ def test_burst_sends_a_backlog_with_one_attempt_and_five_events_each(
         assert queue.events(job_id) == ["job.created", "job.claimed", "job.deferred", "job.claimed", "job.completed"]
 
 
+@pytest.mark.costly
 def test_backlog_is_not_claimed_faster_than_it_is_sorted(
     queue: Queue, producer: Producer, sink: Sink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -72,6 +73,7 @@ def test_burst_outlasts_retry_after_and_a_crashed_pumps_lease(queue: Queue, prod
     assert {request.job_id for request in sink.requests} == set(jobs)
 
 
+@pytest.mark.costly
 def test_limit_holds_per_project_across_pumps(queue: Queue, producer: Producer, sink: Sink) -> None:
     done = threading.Event()
     uri = sink.on("/", respond_when(done))
@@ -157,6 +159,7 @@ def test_limit_that_another_pump_lowers_again_is_accepted(queue: Queue, producer
     assert (len(sink.requests), queue.events(job_id).count("job.deferred")) == (2, 2)
 
 
+@pytest.mark.costly
 def test_hung_hosts_do_not_block_a_healthy_one(queue: Queue, producer: Producer, sink: Sink) -> None:
     sink.on("/hang", hang)
     for host in range(30):

@@ -173,6 +173,7 @@ def test_short_secrets_get_one_warning(
     assert (len(sink.requests), caplog.text.count("shorter than 24 bytes")) == (3, 1)
 
 
+@pytest.mark.costly
 @in_event_loop
 async def test_hung_queries_hold_a_few_threads_and_cost_the_waiting_deliveries_nothing(
     queue: Queue,
@@ -230,6 +231,7 @@ async def test_async_query_is_given_up_even_if_its_cancellation_hangs(
     assert steps == ["query", "cancel"]
 
 
+@pytest.mark.costly
 def test_stop_returns_the_deliveries_that_wait_for_a_thread(
     queue: Queue, producer: Producer, sink: Sink, database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -283,6 +285,7 @@ def hooks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     sys.modules.pop("hooks", None)
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("hooks")
 @pytest.mark.parametrize("options", [(), pytest.param(("--processes", "2"), marks=pytest.mark.integration)])
 def test_variable_names_the_function(queue: Queue, producer: Producer, sink: Sink, options: tuple[str, ...]) -> None:

@@ -118,12 +118,14 @@ def test_body_must_be_uncompressed_utf8_json(server: RunningServer, worker: str)
     assert server.call("job_claim", {}, worker, Content_Encoding="gzip").status == 415
 
 
+@pytest.mark.costly
 def test_largest_payload_fits_even_when_fully_escaped(server: RunningServer, conductor: str) -> None:
     payload = "\0" * 1024 * 1024
     assert server.call("job_create", {"kind": "k", "payload": payload}, conductor).status == 200
     assert server.call("job_claim", {}, conductor).json["payload"] == payload
 
 
+@pytest.mark.costly
 def test_body_size_is_limited(server: RunningServer, worker: str) -> None:
     largest = b"{}".ljust(8 * 1024 * 1024)
     assert server.request("POST", CLAIM, largest, token=worker).status == 200

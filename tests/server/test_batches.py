@@ -29,6 +29,7 @@ def test_client_runs_a_batch(server: RunningServer, conductor: str, mode_name: s
             client.batch(report)
 
 
+@pytest.mark.costly
 def test_client_resumes_a_load(server: RunningServer, conductor: str) -> None:
     with Shampoo.connect(server.url, token=conductor, project="p") as queue:
         client = queue.client()
@@ -38,6 +39,7 @@ def test_client_resumes_a_load(server: RunningServer, conductor: str) -> None:
         assert [claim.payload for claim in client.claim_many(300)] == [payload for _, payload in lines]
 
 
+@pytest.mark.costly
 def test_remote_worker_adds_to_its_own_batch(server: RunningServer, conductor: str) -> None:
     with closing(App(server.url, token=conductor, project="p")) as app:
 

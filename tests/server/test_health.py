@@ -49,6 +49,7 @@ def test_healthy_server_is_live_and_ready(server: RunningServer) -> None:
     assert server.request("GET", "/livez").json == {"status": "live", "version": __version__}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("fault", "repair", "problem"),
     [
@@ -68,6 +69,7 @@ def test_readiness_names_the_problem_and_writes_nothing(redis: Server, fault: st
     assert redis.call("DBSIZE") == 0
 
 
+@pytest.mark.costly
 def test_flood_of_probes_gets_the_latest_result(redis: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.server.health.PROBES_PER_SECOND", 0)
     with RunningServer(redis.url) as server:
@@ -86,6 +88,7 @@ def test_readiness_times_out_when_redis_hangs(
     assert get_checks(server) == ALL_OK
 
 
+@pytest.mark.costly
 def test_outage_is_reported_and_the_server_recovers(redis: Server, own_queue: Queue) -> None:
     worker, scraper = issue_token(own_queue, "worker"), issue_token(own_queue, "scraper", scope="metrics")
 
@@ -107,6 +110,7 @@ def test_outage_is_reported_and_the_server_recovers(redis: Server, own_queue: Qu
         assert server.call("job_claim", {}, issue_token(own_queue, "other")).status == 200
 
 
+@pytest.mark.costly
 def test_open_metrics_cover_all_profiles_and_survive_an_outage(
     redis: Server, own_queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -128,6 +132,7 @@ def test_open_metrics_cover_all_profiles_and_survive_an_outage(
     assert b"profile=" not in text
 
 
+@pytest.mark.costly
 def test_revoked_token_gets_401_while_redis_is_full(redis: Server, own_queue: Queue) -> None:
     valid, revoked = (issue_token(own_queue, "boss", conductor=True) for _ in range(2))
     revoke(own_queue, revoked)
@@ -138,6 +143,7 @@ def test_revoked_token_gets_401_while_redis_is_full(redis: Server, own_queue: Qu
         assert server.call("job_create", {"kind": "k"}, revoked).error == (401, "unauthenticated")
 
 
+@pytest.mark.costly
 def test_unsupported_schema_fails_only_that_profile(
     redis: Server, own_queue: Queue, caplog: pytest.LogCaptureFixture
 ) -> None:

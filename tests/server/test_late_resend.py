@@ -155,6 +155,7 @@ def test_equal_jobs_of_a_resent_bulk_call_stay_apart(queue: Queue, producer: Pro
     assert len({job.job_id for job in producer.client.resend(error)}) == queue.events().count("job.created") == 3
 
 
+@pytest.mark.costly
 def test_generated_id_names_one_job_per_principal_and_call(queue: Queue, server: RunningServer, wait: Any) -> None:
     def create(principal: str, payload: str) -> str:
         with Shampoo.connect(server.url, token=issue_token(queue, principal, conductor=True)) as shampoo:

@@ -31,6 +31,7 @@ def test_scraping_requires_the_metrics_scope(server: RunningServer, queue: Queue
     assert [server.request("GET", "/metrics", token=t).status for t in (None, revoked, worker)] == [401, 401, 403]
 
 
+@pytest.mark.costly
 def test_job_counts_and_redis_statistics(server: RunningServer, queue: Queue, clock: Clock) -> None:
     boss = queue.principal("boss", "", conductor=True)
     queue.create(boss)
@@ -69,6 +70,7 @@ def count_outcomes(server: RunningServer, queue: Queue) -> dict[str, float]:
     return read_metric(scrape(server, queue), "shampoo_job_outcomes_total", "outcome")
 
 
+@pytest.mark.costly
 def test_servers_count_each_outcome_once(server: RunningServer, queue: Queue, clock: Clock) -> None:
     boss = queue.principal("boss", "", conductor=True)
     queue.create(boss)
@@ -89,6 +91,7 @@ def test_servers_count_each_outcome_once(server: RunningServer, queue: Queue, cl
         assert count_outcomes(second, queue) == expected | {"completed": 1}
 
 
+@pytest.mark.costly
 def test_wait_and_run_times_exclude_delays(server: RunningServer, queue: Queue, clock: Clock) -> None:
     boss = queue.principal("boss", "", conductor=True)
     boss.enqueue(kind="k", delay_seconds=100)
@@ -115,6 +118,7 @@ def complete_and_count(shampoo: Shampoo, *kinds: str) -> dict[str, int]:
     return {kind: totals["completed"] for kind, totals in shampoo.execute(read_totals(shampoo.operator)).items()}
 
 
+@pytest.mark.costly
 def test_outcome_kinds_are_capped_and_none_leaves_other(queue: Queue) -> None:
     queue.principal("boss", "", conductor=True)
     kinds = [f"kind {n}" for n in range(110, 0, -1)]
@@ -162,6 +166,7 @@ def test_outcomes_are_counted_in_memory() -> None:
         assert [complete_and_count(shampoo, "k") for _ in range(2)] == [{"k": 1}, {"k": 2}]
 
 
+@pytest.mark.costly
 def test_token_sees_only_its_own_profile(server: RunningServer, queue: Queue) -> None:
     with closing(Queue(queue.engine)) as other:
         for profile in (queue, other):

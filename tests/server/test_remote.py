@@ -107,6 +107,7 @@ def test_job_lifecycle(client: Any, queue: Queue) -> None:
     assert {event["holder"] for event in queue.shampoo.history(job.job_id)} == {"h"}
 
 
+@pytest.mark.costly
 def test_large_batches_keep_their_order_and_errors(client: Any) -> None:
     created = collect_results(client.create_many, [{"kind": object()}, *[JOB] * 120, JOB | {"project": "hidden"}])
     assert (type(created[0]), type(created[-1])) == (errors.InvalidArgument, errors.Denied)
@@ -140,6 +141,7 @@ def test_schedules(client: Any, clock: Clock) -> None:
     assert [schedule["owner"] for schedule in client.schedules()] == ["boss"]
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("exporter")
 def test_app_returns_results_and_continues_the_trace(
     server: RunningServer, conductor: str, caplog: pytest.LogCaptureFixture
@@ -213,6 +215,7 @@ def test_identity_comes_from_the_token(server: RunningServer, queue: Queue, work
         Shampoo.connect(server.url, token=revoke(queue, worker))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("request_id", [None, "mine"])
 def test_retries_reuse_the_request_id(client: Any, queue: Queue, network: Network, request_id: str | None) -> None:
     network.faults = ["lose request", "lose response", httpx2.Response(502), build_error(429, "rate_limited")]
@@ -220,6 +223,7 @@ def test_retries_reuse_the_request_id(client: Any, queue: Queue, network: Networ
     assert queue.events().count("job.created") == 1
 
 
+@pytest.mark.costly
 def test_retry_on_another_server_applies_a_batch_once(client: Any, queue: Queue, network: Network) -> None:
     with RunningServer(queue.engine.url) as other:
         network.faults = ["lose response", other.port]
@@ -229,6 +233,7 @@ def test_retry_on_another_server_applies_a_batch_once(client: Any, queue: Queue,
     assert (queue.events().count("job.created"), queue.events().count("job.claimed")) == (100, 2)
 
 
+@pytest.mark.costly
 def test_resume_applies_nothing_twice(no_retries: Any, queue: Queue, network: Network) -> None:
     network.faults = ["deliver", "lose response"]
     results = collect_results(no_retries.create_many, [JOB] * 201)

@@ -48,6 +48,7 @@ def test_last_of_many_profiles_is_pruned(queue: Queue, conductor: str, monkeypat
         queue.command("SREM", index, *earlier)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("pass_seconds", "left"), [(0, 250), (3_600, 0)])
 def test_retention_pass_ends_when_its_time_is_up(
     queue: Queue, clock: Clock, monkeypatch: pytest.MonkeyPatch, pass_seconds: int, left: int

@@ -49,6 +49,7 @@ def test_byte_order_mark_is_ignored_only_at_the_start() -> None:
     assert parse_object('\ufeff{"payload": "\ufeffa"}'.encode()) == {"payload": "\ufeffa"}
 
 
+@pytest.mark.costly
 @given(VALUES, st.booleans())
 def test_valid_objects_round_trip(value: object, ensure_ascii: bool) -> None:
     assert parse_object(json.dumps({"x": value}, ensure_ascii=ensure_ascii).encode()) == {"x": value}

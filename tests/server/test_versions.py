@@ -102,6 +102,7 @@ def test_envelopes_have_named_fields_and_omit_defaults(client: Client, traffic: 
     }
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("newer_server")
 def test_unknown_reply_fields_are_ignored(remote: Shampoo, client: Client, queue: Queue) -> None:
     quorum_id = client.quorum_open("p").quorum_id

@@ -65,6 +65,7 @@ def test_loop_reads_the_last_line_of_the_payload(harness: Harness) -> None:
     assert harness.conductor.result(job_id, timeout=0) == "<a>\n<b>"
 
 
+@pytest.mark.costly
 def test_failure_is_retried_with_stderr_stored_and_logged(harness: Harness) -> None:
     job_id = enqueue(harness, r"os.write(2, b'first\n' + b'\xff.\n' * 50_000 + b'no disk\n'); sys.exit(127)")
     log = Cli(harness.queue).process(*WORK, "--burst", "--log-format", "json", env=harness.env).err
@@ -75,6 +76,7 @@ def test_failure_is_retried_with_stderr_stored_and_logged(harness: Harness) -> N
     assert f'"message": "job {job_id}: first' in log
 
 
+@pytest.mark.costly
 @pytest.mark.direct_only
 def test_command_gets_its_job_and_lane_but_no_credentials(harness: Harness) -> None:
     quorum_id = harness.shampoo.registry.quorum_open("p", ["c"])
@@ -101,6 +103,7 @@ def test_command_gets_its_job_and_lane_but_no_credentials(harness: Harness) -> N
     assert harness.conductor.result(descriptors, timeout=0) == [0, 1, 2]
 
 
+@pytest.mark.costly
 @pytest.mark.direct_only
 def test_command_gets_no_copy_of_a_token_from_a_file(harness: Harness, tmp_path: Path) -> None:
     job_id = enqueue(harness, "import json; print(json.dumps(list(os.environ)))")
@@ -201,6 +204,7 @@ def test_invalid_command_line_claims_nothing(harness: Harness, arguments: str, m
     assert message in result.err
 
 
+@pytest.mark.costly
 @pytest.mark.direct_only
 @pytest.mark.parametrize("command", ["PIPE", "PIPE; echo done", "PIPE && echo ok; echo done", 'echo "$(PIPE)"'])
 def test_failure_in_a_pipe_decides_the_outcome(harness: Harness, command: str) -> None:
@@ -226,6 +230,7 @@ def test_kind_with_a_comma_gets_one_warning_and_still_runs(harness: Harness) -> 
     assert (harness.job(exact).state, harness.job(partial).state) == ("completed", "queued")
 
 
+@pytest.mark.costly
 def test_program_that_disappears_costs_no_attempt(harness: Harness) -> None:
     Path("agent.sh").write_text(f"#!/bin/sh\n{PYTHON}")
     Path("agent.sh").chmod(0o700)
@@ -245,6 +250,7 @@ def burst_with_broken(harness: Harness, functions: str, error: str, *options: st
     return result.err
 
 
+@pytest.mark.costly
 @pytest.mark.direct_only
 @pytest.mark.parametrize(
     "function, last_event, attempts",
@@ -318,12 +324,14 @@ def test_time_limit_is_reported_for_a_command_that_has_become_another_user(harne
     assert harness.job(job_id).errors[0].type == "TimeLimitExceeded"
 
 
+@pytest.mark.costly
 def test_reason_names_an_attempt_limit_below_that_of_the_job(harness: Harness) -> None:
     job_id = enqueue(harness, "raise SystemExit(3)")
     burst(harness, "--attempts", "1")
     assert str(harness.job(job_id).reason).startswith("no attempts left (the handler allows 1): the command exited")
 
 
+@pytest.mark.costly
 def test_both_streams_reach_the_log_and_the_error(harness: Harness) -> None:
     # The pause lets the worker read each part by itself, so that the é is split between two reads.
     writes = [(1, b"x" * 5000 + b"caf\xc3"), (2, b"<err\xff>"), (1, b"\xa9 \xe2\x82")]
@@ -335,6 +343,7 @@ def test_both_streams_reach_the_log_and_the_error(harness: Harness) -> None:
     assert harness.job(job_id).errors[0].detail.encode() == log.encode()[-4096:]
 
 
+@pytest.mark.costly
 def test_exit_status_65_fails_and_75_defers(harness: Harness) -> None:
     failed, deferred = (enqueue(harness, f"print('why'); sys.exit({status})") for status in (65, 75))
     burst(harness)
@@ -343,12 +352,14 @@ def test_exit_status_65_fails_and_75_defers(harness: Harness) -> None:
     assert (harness.delay_seconds(deferred), harness.log(deferred)) == (300, "why\n")
 
 
+@pytest.mark.costly
 def test_reason_from_stderr_is_masked(harness: Harness) -> None:
     job_id = enqueue(harness, "sys.exit('password=s3cret')")
     burst(harness)
     assert harness.last_reason(job_id).endswith("password=***")
 
 
+@pytest.mark.costly
 def test_log_and_error_are_masked_but_the_result_is_not(harness: Harness) -> None:
     url = "postgres://ann:s3cret@db/shop?sslmode=require"
     write = f"[(os.write(2, part), time.sleep(0.05)) for part in ({url[:17].encode()!r}, {url[17:].encode()!r})]"
@@ -370,6 +381,7 @@ def test_unfinished_line_reaches_the_log_while_the_command_runs(harness: Harness
         harness.conductor.cancel(job_id)
 
 
+@pytest.mark.costly
 def test_time_limit_and_attempts_apply(harness: Harness) -> None:
     job_id = enqueue(harness, "os.closerange(0, 3); time.sleep(300)")
     burst(harness, "--time-limit", "0.2", "--attempts", "1")
@@ -378,6 +390,7 @@ def test_time_limit_and_attempts_apply(harness: Harness) -> None:
     assert harness.last_reason(job_id).endswith("time limit of 0.2 s exceeded")
 
 
+@pytest.mark.costly
 def test_background_process_sees_a_stopped_command_disappear(harness: Harness) -> None:
     watch = "trap '' TERM; while kill -0 $$; do :; done; : > cleaned"
     job_id = harness.create()

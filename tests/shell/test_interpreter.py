@@ -10,7 +10,7 @@ from tests.support.cli import Cli, CliResult
 from tests.support.programs import require
 from tests.worker.helpers import Harness
 
-pytestmark = pytest.mark.direct_only
+pytestmark = [pytest.mark.direct_only, pytest.mark.costly]
 
 # What bash 3.2 says about the option that 4.4 added.
 OLD_BASH = "#!/bin/sh\necho 'bash: line 0: inherit_errexit: invalid shell option name' >&2; exit 2"

@@ -239,6 +239,7 @@ def test_slow_writer_is_excused_only_if_it_is_cut_off(ending: str, status: int) 
     assert run(f"{FUNCTIONS}(trap '' PIPE; echo 1; {pause}; {ending} exit 3) | first")[0] == status
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("writer", "status"), [("print('1\\n' * 100_000); raise SystemExit(3)", 3), (ENDLESS, 0)])
 def test_head_only_shortens_the_output_of_a_check(writer: str, status: int) -> None:
     command = f"{FUNCTIONS}head() {{ first; }}; {PYTHON} {shlex.quote(writer)} | head"
@@ -250,6 +251,7 @@ def test_pipe_fails_if_the_command_sets_pipefail_only_where_that_exists() -> Non
     assert run(FUNCTIONS + "(set -o pipefail) 2>/dev/null && set -o pipefail || true; dump | copy")[0] == 3
 
 
+@pytest.mark.costly
 def test_writer_that_waits_for_its_reader_to_leave_is_not_kept_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.shell.pipefail.SILENCE_SECONDS", 0.1)
     writer = "import os, select; print(1, flush=True); p = select.poll(); p.register(1, 0); p.poll(); os._exit(141)"

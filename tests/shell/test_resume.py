@@ -87,6 +87,7 @@ def format_receive(harness: Harness) -> str:
     return shlex.join([*PROGRAM, "--url", harness.queue.engine.url, "job", "receive", "approval", "--as", "w"])
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "ending",
     ["exit 0", *(pytest.param(each, marks=pytest.mark.integration) for each in ("exit 1", "exit 65", "kill $$"))],
@@ -116,6 +117,7 @@ def test_one_answer_does_not_approve_a_second_question(harness: Harness, second:
     assert "give each question its own name" in str(job.reason)
 
 
+@pytest.mark.costly
 @pytest.mark.second_run
 def test_run_that_passes_on_status_75_waits_after_its_trap(harness: Harness) -> None:
     job_id = enqueue(harness.conductor, max_attempts=1, ttl_seconds=600)

@@ -152,6 +152,7 @@ def test_failed_step_ends_its_background_group_but_a_bare_wait_goes_on(command: 
     assert run(f"{FUNCTIONS}{command}\necho next")[:2] == (0, b"half\nnext\n")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("length", [2, pytest.param(3, marks=pytest.mark.integration)])
 def test_every_list_ends_the_command_exactly_if_a_step_fails_with_no_alternative(length: int) -> None:
     statuses = {"echo ok": 0, "dump": 3, "[ a ]": 0, "[ ]": 1}

@@ -209,6 +209,7 @@ def test_trap_runs_to_its_end_after_a_cancellation(harness: Harness, build_worke
     assert harness.events(next_id) == ["created", "claimed", "completed"]
 
 
+@pytest.mark.costly
 def test_trap_runs_to_its_end_after_the_grace_period(harness: Harness, build_worker: BuildWorker) -> None:
     job_id = harness.create()
     with harness.run(build_worker(RUN_TRAP, LONG_WAIT_SECONDS), grace_seconds=0.05) as run:
@@ -240,6 +241,7 @@ def test_trap_runs_to_its_end_before_a_failed_worker_exits(harness: Harness) -> 
     assert Path("cleaned").exists()
 
 
+@pytest.mark.costly
 def test_trap_of_an_orphan_runs_to_its_end(harness: Harness, build_worker: BuildWorker) -> None:
     # The subshell exits before the second program starts, so the script is no descendant of the handler's process.
     command = f"read payload || true; (/bin/sh trap.sh &); exec {PYTHON} sleeper.py"
@@ -257,6 +259,7 @@ def run_program_after_a_command(_job: Job) -> None:
     subprocess.run([sys.executable, "-IS", "stubborn.py"], stdin=subprocess.DEVNULL, check=True)
 
 
+@pytest.mark.costly
 def test_handler_whose_command_has_ended_is_killed_at_once(harness: Harness) -> None:
     worker = Worker()
     worker.handles("k", runs_in="process", concurrency=1)(run_program_after_a_command)
@@ -269,6 +272,7 @@ def test_handler_whose_command_has_ended_is_killed_at_once(harness: Harness) -> 
     assert not Path("terminated").exists()
 
 
+@pytest.mark.costly
 def test_exit_with_0_after_sigterm_does_not_complete_the_job(harness: Harness, build_worker: BuildWorker) -> None:
     # The detached process keeps the wait going, so the handler has time to report a result.
     detach = "import os; os.setsid(); exec(open('stubborn.py').read())"
@@ -280,6 +284,7 @@ def test_exit_with_0_after_sigterm_does_not_complete_the_job(harness: Harness, b
     assert harness.events(job_id) == ["created", "claimed", "deferred"]
 
 
+@pytest.mark.costly
 def test_command_that_dies_on_sigterm_is_not_waited_for(harness: Harness, build_worker: BuildWorker) -> None:
     harness.create()
     with harness.run(build_worker(f"{PYTHON} sleeper.py", LONG_WAIT_SECONDS)) as run:
@@ -289,6 +294,7 @@ def test_command_that_dies_on_sigterm_is_not_waited_for(harness: Harness, build_
     assert not is_alive(pid)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "wrapper",
     ["", *(pytest.param(wrapper, marks=pytest.mark.integration) for wrapper in ("timeout 300", "setsid -w"))],
@@ -310,6 +316,7 @@ def test_command_that_ignores_sigterm_is_killed_at_the_end_of_the_wait(
     assert Path("terminated").exists()
 
 
+@pytest.mark.costly
 def test_processes_that_a_command_starts_during_the_wait_are_killed(
     harness: Harness, build_worker: BuildWorker
 ) -> None:
@@ -321,6 +328,7 @@ def test_processes_that_a_command_starts_during_the_wait_are_killed(
         await_death()
 
 
+@pytest.mark.costly
 def test_end_of_a_pipeline_gets_sigterm_before_its_input_ends(harness: Harness, build_worker: BuildWorker) -> None:
     harness.create()
     with harness.run(build_worker(f"exec {PYTHON} pipeline.py", LONG_WAIT_SECONDS)) as run:
@@ -329,6 +337,7 @@ def test_end_of_a_pipeline_gets_sigterm_before_its_input_ends(harness: Harness, 
     assert not Path("published").exists()
 
 
+@pytest.mark.costly
 def test_orphan_in_the_group_of_a_detached_process_is_killed(harness: Harness, build_worker: BuildWorker) -> None:
     # No listing finds the orphan: it is neither a descendant of the handler's process, nor in its session.
     harness.create()
@@ -338,6 +347,7 @@ def test_orphan_in_the_group_of_a_detached_process_is_killed(harness: Harness, b
         await_death()
 
 
+@pytest.mark.costly
 def test_worker_kills_a_child_that_does_not_stop_its_command(
     harness: Harness, build_worker: BuildWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -262,6 +262,7 @@ def suspects(tmp_path_factory: pytest.TempPathFactory) -> Recording:
         return Recording(read_journals(directory), events, deferral.entity_id, "")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("is_reply_lost", [False, True])
 def test_suspect_that_the_script_defers_passes(suspects: Recording, is_reply_lost: bool) -> None:
     recording = deepcopy(suspects)

@@ -208,6 +208,7 @@ def brute_force(calls: list[Call], job: Job | None = None, now: int = 0, version
     return not calls
 
 
+@pytest.mark.costly
 def test_search_agrees_with_brute_force() -> None:
     rng, verdicts = random.Random(1), Counter[bool]()
     for _ in range(2_000):

@@ -15,6 +15,8 @@ from shampoo_queue.worker.state.machine import WorkerStateMachine
 from tests.soak.progress import BOUND_SECONDS, ProgressChecks, add_probe_handlers
 from tests.soak.workload import PROBE_PROJECT, register_principals
 
+pytestmark = pytest.mark.costly
+
 
 @pytest.fixture
 def client(tmp_path: Path) -> Iterator[Client]:

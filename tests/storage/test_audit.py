@@ -112,6 +112,7 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
         assert audit.problems(profile, snapshot | {key: value}), value
 
 
+@pytest.mark.costly
 def test_history_can_be_trimmed_at_any_event(sample: SampleProfile) -> None:
     key, snapshot = sample.key("history"), sample.queue.snapshot()
     _, entries, _ = snapshot[key]

@@ -75,6 +75,7 @@ def test_random_cancellations_never_mix_up_replies(queue: Queue, calls_per_task:
     assert shampoo.rollbacks == []
 
 
+@pytest.mark.costly
 def test_cancelled_claim_is_recovered_by_request_id_or_lease_expiry(private_queue: Queue, proxy: Proxy) -> None:
     clock = private_queue.stop_clock()
 
@@ -97,6 +98,7 @@ def test_cancelled_claim_is_recovered_by_request_id_or_lease_expiry(private_queu
     asyncio.run(main())
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("blocked", [False, True])
 def test_cancelled_claim_wait_defers_its_job(private_queue: Queue, server: Server, proxy: Proxy, blocked: bool) -> None:
     producer = private_queue.shampoo.client("c")
@@ -119,6 +121,7 @@ def test_cancelled_claim_wait_defers_its_job(private_queue: Queue, server: Serve
     asyncio.run(main())
 
 
+@pytest.mark.costly
 def test_keyboard_interrupt_unregisters_the_waiter(private_queue: Queue, server: Server, proxy: Proxy) -> None:
     fault = proxy.plan(Kind.SWALLOW, command="BLPOP")
 
@@ -150,6 +153,7 @@ def test_cancelled_handshake_is_repeated_by_the_next_call(queue: Queue) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.costly
 def test_calls_cancelled_during_a_stall_do_not_pile_up(private_queue: Queue, server: Server) -> None:
     async def main() -> None:
         before = count_connections(server)

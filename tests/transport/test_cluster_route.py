@@ -15,6 +15,7 @@ from tests.transport.helpers import (
 )
 
 
+@pytest.mark.costly
 def test_moved_is_followed_and_ask_is_not(start_server: StartServer) -> None:
     server = start_server("--cluster-enabled", "yes")
     server.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
@@ -39,6 +40,7 @@ def nodes(start_server: StartServer) -> list[Server]:
     return nodes
 
 
+@pytest.mark.costly
 def test_isolated_node_is_left(nodes: list[Server]) -> None:
     old, new = nodes
     route = topology.resolve_route(f"redis+cluster://{HOST}:{old.port},{HOST}:{new.port}", "p")
@@ -48,6 +50,7 @@ def test_isolated_node_is_left(nodes: list[Server]) -> None:
     wait_until(lambda: route.node == (HOST, new.port), "the route changes")
 
 
+@pytest.mark.costly
 def test_silent_node_is_left_although_the_caller_gave_up(nodes: list[Server]) -> None:
     old, new = nodes
 

@@ -129,6 +129,7 @@ def test_password_that_is_set_after_connecting(start_server: StartServer, mode: 
     assert client.enqueue(kind="k").job_id
 
 
+@pytest.mark.costly
 def test_password_stays_hidden_after_connecting(start_server: StartServer) -> None:
     server = start_server("--requirepass", PASSWORD)
     with Shampoo.connect(server.url, retry_seconds=0) as shampoo:

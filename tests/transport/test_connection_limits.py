@@ -42,6 +42,7 @@ def test_connections_are_reused_under_load_and_closed_after_it(server: Server, m
             wait_until(lambda: admin.info()["connected_clients"] == 1 + 4, "the client keeps four connections")
 
 
+@pytest.mark.costly
 def test_closed_connections_go_back_to_their_pool(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sync_io, "IDLE_SECONDS", 0)
     monkeypatch.setattr(sync_io, "SWEEP_SECONDS", 0.001)
@@ -53,6 +54,7 @@ def test_closed_connections_go_back_to_their_pool(server: Server, monkeypatch: p
             wait_until(lambda: admin.info()["connected_clients"] <= 1 + 4, "the spare connections are closed")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("suffix", ["", "?protocol=3"])
 def test_error_names_maxclients(server: Server, mode: ClientMode, suffix: str) -> None:
     shampoo = mode.connect(server.url + suffix, retry_seconds=0.1)

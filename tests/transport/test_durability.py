@@ -52,11 +52,13 @@ def test_fakeredis_supports_only_memory(level: str) -> None:
         Shampoo.connect("memory://durable", durability=level)
 
 
+@pytest.mark.costly
 def test_default_level_does_not_wait(private_queue: Queue, server: Server) -> None:
     assert confirmed_levels(private_queue.shampoo) == {"memory"}
     assert count_commands(server, "wait") == 0
 
 
+@pytest.mark.costly
 def test_fsynced_writes_survive_a_crash(private_queue: Queue, server: Server, mode: ClientMode) -> None:
     assert confirmed_levels(mode.open(private_queue, durability="fsynced")) == {"fsynced"}
     server.kill()
@@ -64,6 +66,7 @@ def test_fsynced_writes_survive_a_crash(private_queue: Queue, server: Server, mo
     assert private_queue.events().count("job.completed") == 31
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("variant", ["waitaof", "info", "redis7"])
 def test_fsynced_waits_for_the_first_file_but_not_for_a_later_rewrite(start_server: StartServer, variant: str) -> None:
     binary = require("redis-server") if variant == "redis7" else None
@@ -89,6 +92,7 @@ def test_fsynced_waits_for_the_first_file_but_not_for_a_later_rewrite(start_serv
     server.call("CONFIG", "SET", "appendonly", "no")  # ends the rewriting process
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("setting", WEAK_SETTINGS)
 def test_weak_fsync_setting_fails_writes_and_new_clients(private_queue: Queue, server: Server, setting: str) -> None:
     name, value = setting.split()
@@ -101,6 +105,7 @@ def test_weak_fsync_setting_fails_writes_and_new_clients(private_queue: Queue, s
     assert ("Do not skip CONFIG SET" in str(refusal.value)) == (name == "appendonly")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("level", "command"), [("fsynced", "CONFIG"), ("replicated:1", "WAIT")])
 def test_missing_permission_fails_writes_and_new_clients(
     private_queue: Queue, server: Server, level: str, command: str
@@ -120,11 +125,13 @@ def test_disabled_command_fails_on_connect(start_server: StartServer, level: str
         Shampoo.connect(server.url, durability=level)
 
 
+@pytest.mark.costly
 def test_missing_replica_is_a_warning_on_connect(unreplicated: Shampoo) -> None:
     (warning,) = unreplicated.warnings
     assert "has 0 of the 1 replicas" in warning
 
 
+@pytest.mark.costly
 def test_not_durable_includes_the_result_and_is_safe_to_retry(private_queue: Queue, unreplicated: Shampoo) -> None:
     client = unreplicated.client("c")
     with pytest.raises(NotDurable, match="applied but is not replicated:1: 0 of 1 replicas") as raised:
@@ -142,6 +149,7 @@ def test_not_durable_includes_the_result_and_is_safe_to_retry(private_queue: Que
     assert claimed.value.result.meta.fence
 
 
+@pytest.mark.costly
 def test_repeating_an_unconfirmed_revocation_does_not_report_success(unreplicated: Shampoo) -> None:
     for changed in (True, False):
         with pytest.raises(NotDurable) as raised:
@@ -149,6 +157,7 @@ def test_repeating_an_unconfirmed_revocation_does_not_report_success(unreplicate
         assert raised.value.result is changed
 
 
+@pytest.mark.costly
 def test_calls_that_change_nothing_do_not_wait(unreplicated: Shampoo, server: Server) -> None:
     client = unreplicated.client("c")
     before = count_commands(server, "wait")
@@ -163,6 +172,7 @@ def test_calls_that_change_nothing_do_not_wait(unreplicated: Shampoo, server: Se
     assert count_commands(server, "wait") == before
 
 
+@pytest.mark.costly
 def test_batches_report_durability_per_item(unreplicated: Shampoo) -> None:
     client = unreplicated.client("c")
     applied, rejected = collect_results(client.create_many, [{"kind": "k"}, {"kind": "k", "project": "not granted"}])
@@ -177,6 +187,7 @@ def test_batches_report_durability_per_item(unreplicated: Shampoo) -> None:
     assert (claim.job_id, claim.durability) == (applied.result.job_id, "memory")
 
 
+@pytest.mark.costly
 def test_multi_step_operation_finishes_before_raising(private_queue: Queue, unreplicated: Shampoo) -> None:
     with pytest.raises(NotDurable) as raised:
         unreplicated.registry.issue_token("c")

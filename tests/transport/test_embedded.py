@@ -148,6 +148,7 @@ def test_server_lives_as_long_as_its_starter_and_others_attach_without_the_wheel
     assert "ready to exit" in (folder / "valkey.log").read_text()
 
 
+@pytest.mark.costly
 def test_server_is_private_persistent_and_has_no_tcp_port(folder: Path, server: EmbeddedServer) -> None:
     server.ensure()
     with client(server) as connection:
@@ -165,6 +166,7 @@ def test_server_is_private_persistent_and_has_no_tcp_port(folder: Path, server: 
     assert (folder / "appendonlydir").stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("executable", ["/usr/bin/uwsgi", ""])
 def test_server_starts_in_a_host_that_embeds_python(
     server: EmbeddedServer, monkeypatch: pytest.MonkeyPatch, executable: str
@@ -197,6 +199,7 @@ def test_racing_processes_start_one_server(folder: Path, server: EmbeddedServer,
     assert len(started_pids(folder)) == 3
 
 
+@pytest.mark.costly
 def test_racing_threads_start_one_server(folder: Path) -> None:
     handles = [EmbeddedServer(folder) for _ in range(8)]
     for round_number in (1, 2):
@@ -229,6 +232,7 @@ def test_attached_process_restarts_the_server_after_the_starter_is_killed(
     assert len(started_pids(folder)) == 2
 
 
+@pytest.mark.costly
 def test_connect_survives_a_server_exit_before_the_handshake(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def ensure_and_kill(server: EmbeddedServer) -> None:
         patch.undo()
@@ -241,6 +245,7 @@ def test_connect_survives_a_server_exit_before_the_handshake(folder: Path, monke
             assert len(started_pids(folder)) == 2
 
 
+@pytest.mark.costly
 def test_restart_after_sigkill_keeps_stored_writes_and_ignores_the_stale_socket(
     folder: Path, server: EmbeddedServer
 ) -> None:
@@ -289,6 +294,7 @@ def test_subprocess_does_not_keep_the_server_alive(folder: Path, peer: Callable[
     os.kill(child, signal.SIGKILL)
 
 
+@pytest.mark.costly
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_forked_child_can_restart_but_not_stop_the_parents_server(folder: Path, server: EmbeddedServer) -> None:
     server.ensure()
@@ -351,6 +357,7 @@ def test_ctrl_c_does_not_reach_the_server(folder: Path, server: EmbeddedServer, 
     assert started_pids(folder) == {str(pid_of(server))}
 
 
+@pytest.mark.costly
 def test_only_the_starters_last_handle_stops_the_server(
     folder: Path, server: EmbeddedServer, peer: Callable[..., Peer]
 ) -> None:
@@ -401,6 +408,7 @@ def test_deleted_socket_or_lock_does_not_start_a_second_server(
     server.close()
 
 
+@pytest.mark.costly
 def test_hung_server_is_reported_and_not_replaced(folder: Path, server: EmbeddedServer) -> None:
     server.ensure()
     pid = pid_of(server)
@@ -414,6 +422,7 @@ def test_hung_server_is_reported_and_not_replaced(folder: Path, server: Embedded
     assert started_pids(folder) == {str(pid)}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("name", ["-a 'b\" $HOME é队", "long" * 40, "a/" * 60 + "deep"])
 def test_unusual_and_long_paths_work(folder: Path, name: str) -> None:
     path = folder / name
@@ -425,6 +434,7 @@ def test_unusual_and_long_paths_work(folder: Path, name: str) -> None:
     assert is_unlocked(path)
 
 
+@pytest.mark.costly
 def test_equivalent_paths_share_one_server(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(folder.parent)
     monkeypatch.setenv("HOME", str(folder.parent))
@@ -438,6 +448,7 @@ def test_equivalent_paths_share_one_server(folder: Path, monkeypatch: pytest.Mon
     assert is_unlocked(folder)
 
 
+@pytest.mark.costly
 def test_broken_short_symlink_is_recreated(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with tempfile.TemporaryDirectory(dir="/tmp") as short:
         monkeypatch.setattr(tempfile, "tempdir", short)
@@ -486,6 +497,7 @@ def test_world_writable_folder_is_rejected(folder: Path) -> None:
         EmbeddedServer(folder).ensure()
 
 
+@pytest.mark.costly
 def test_empty_folder_is_made_private(folder: Path, server: EmbeddedServer) -> None:
     folder.mkdir()
     folder.chmod(0o777)
@@ -528,6 +540,7 @@ def test_startup_failure_quotes_the_log(folder: Path) -> None:
     assert is_unlocked(folder)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("pattern", "old", "new"),
     [
@@ -553,6 +566,7 @@ def test_corrupt_data_is_reported_and_left_untouched(folder: Path, pattern: str,
     assert data.read_bytes() == damaged and is_unlocked(folder)
 
 
+@pytest.mark.costly
 def test_oversized_log_is_truncated(folder: Path, server: EmbeddedServer) -> None:
     folder.mkdir()
     (folder / "valkey.log").write_bytes(b"x" * (embedded.LOG_LIMIT + 1))

@@ -37,12 +37,14 @@ def test_new_work_is_refused_while_old_work_finishes(private_queue: Queue, serve
     assert client.job_create(kind="k").state == "queued"
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("policy, maxmemory", [("allkeys-lru", "0"), ("volatile-lru", "200mb")])
 def test_server_that_keeps_jobs_gets_them(private_queue: Queue, server: Server, policy: str, maxmemory: str) -> None:
     evict(server, policy, maxmemory)
     assert private_queue.shampoo.client("c").job_create(kind="k").state == "queued"
 
 
+@pytest.mark.costly
 def test_variable_accepts_the_risk_for_its_own_process(
     private_queue: Queue, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -58,6 +60,7 @@ def test_variable_accepts_the_risk_for_its_own_process(
         private_queue.connect()
 
 
+@pytest.mark.costly
 def test_policy_is_read_once_a_second(private_queue: Queue, server: Server) -> None:
     private_queue.stop_clock()
     client = private_queue.shampoo.client("c")
@@ -67,6 +70,7 @@ def test_policy_is_read_once_a_second(private_queue: Queue, server: Server) -> N
     assert "cmdstat_info" not in server.call("INFO", "commandstats")
 
 
+@pytest.mark.costly
 def test_refused_tick_is_reported_and_fires_later(
     private_queue: Queue, server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -85,6 +89,7 @@ def test_refused_tick_is_reported_and_fires_later(
     assert len(shampoo.ops.jobs().entries) == 1
 
 
+@pytest.mark.costly
 def test_http_client_does_not_retry_the_refusal(
     private_queue: Queue, server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -101,6 +106,7 @@ def test_http_client_does_not_retry_the_refusal(
     assert sum("job.create.v1 503" in message for message in caplog.messages) == 1
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("policy, maxmemory", [("allkeys-lru", "200mb"), ("noeviction", "1")], ids=["evicts", "full"])
 def test_schedule_whose_tick_would_be_refused_is_not_active(
     private_queue: Queue, server: Server, policy: str, maxmemory: str

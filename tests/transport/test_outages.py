@@ -43,6 +43,7 @@ def test_call_succeeds_once_the_server_is_back(
     assert private_queue.events().count("job.created") == 2
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("blocks", [False, True])
 def test_full_pool_of_the_callers_client_is_named(private_queue: Queue, server: Server, blocks: bool) -> None:
     if blocks:
@@ -58,6 +59,7 @@ def test_full_pool_of_the_callers_client_is_named(private_queue: Queue, server: 
     pool.disconnect()
 
 
+@pytest.mark.costly
 def test_refused_connection_has_a_known_outcome(private_queue: Queue, server: Server, mode: ClientMode) -> None:
     client = mode.open(private_queue, retry_seconds=0).client("c")
     server.kill()
@@ -82,6 +84,7 @@ def test_timed_out_call_can_be_recovered_by_request_id(private_queue: Queue, pro
     assert client.job_create(kind="k", request_id=raised.value.request_id).replayed
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("fault", "repair", "code"),
     [
@@ -104,6 +107,7 @@ def test_rejected_write_reports_the_cause(
     assert private_queue.events().count("job.created") == 1
 
 
+@pytest.mark.costly
 def test_connection_closed_while_idle_needs_no_retry(private_queue: Queue, server: Server, mode: ClientMode) -> None:
     client = mode.open(private_queue, retry_seconds=0).client("c")
     drop_connections(server)
@@ -111,6 +115,7 @@ def test_connection_closed_while_idle_needs_no_retry(private_queue: Queue, serve
     assert client.job_create(kind="k").state == "queued"
 
 
+@pytest.mark.costly
 def test_embedded_server_is_restarted_after_a_crash(tmp_path: Path, mode: ClientMode) -> None:
     shampoo = mode.connect(f"embedded://{tmp_path}", retry_seconds=45)
     run_one_job(shampoo)

@@ -38,6 +38,7 @@ def test_concurrent_calls_share_a_few_connections(shampoo: AsyncShampoo, server:
     asyncio.run(main())
 
 
+@pytest.mark.costly
 def test_error_affects_only_its_own_call(shampoo: AsyncShampoo) -> None:
     async def main() -> Any:
         async with shampoo:
@@ -50,6 +51,7 @@ def test_error_affects_only_its_own_call(shampoo: AsyncShampoo) -> None:
     assert first.job_id != last.job_id
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("fault", ["drop connections", "flush scripts", "cancel pipelines"])
 def test_disrupted_pipeline_runs_each_call_once(
     shampoo: AsyncShampoo, private_queue: Queue, server: Server, fault: str
@@ -74,6 +76,7 @@ def test_disrupted_pipeline_runs_each_call_once(
     assert shampoo.rollbacks == []
 
 
+@pytest.mark.costly
 def test_close_fails_running_calls(shampoo: AsyncShampoo, server: Server) -> None:
     async def main() -> None:
         async with shampoo:

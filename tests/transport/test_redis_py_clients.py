@@ -47,6 +47,7 @@ def read_everything(shampoo: Any) -> list[Any]:
     ]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_protocol_and_decoding_do_not_change_results(
     private_queue: Queue, server: Server, mode: ClientMode, protocol: int
@@ -104,6 +105,7 @@ def test_client_of_the_wrong_mode_is_rejected(mode: ClientMode) -> None:
         mode.connect(client)
 
 
+@pytest.mark.costly
 def test_pool_with_one_connection_is_enough(private_queue: Queue, server: Server, mode: ClientMode) -> None:
     library = library_for(mode)
     client = library.Redis.from_pool(library.BlockingConnectionPool.from_url(server.url, max_connections=1))
@@ -114,6 +116,7 @@ def test_pool_with_one_connection_is_enough(private_queue: Queue, server: Server
     close_client(client, mode)
 
 
+@pytest.mark.costly
 def test_clients_own_retry_policy_is_bypassed(private_queue: Queue, proxy: Proxy, mode: ClientMode) -> None:
     library = library_for(mode)
     client = library.Redis.from_url(proxy.url, protocol=2, retry=library.retry.Retry(NoBackoff(), 5))

@@ -53,6 +53,7 @@ def take_backup(server: Server) -> Callable[[], None]:
     return restore
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("new_events", "lost"), [(0, 3), (5, None)])
 def test_restore_is_reported_once(
     private_queue: Queue,
@@ -77,6 +78,7 @@ def test_restore_is_reported_once(
     assert caplog.text.count("rollback detected") == 1
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("rule", ["+info", "-info"])
 def test_durability_checks_advance_the_known_position(private_queue: Queue, server: Server, rule: str) -> None:
     server.call("ACL", "SETUSER", "default", rule)
@@ -88,6 +90,7 @@ def test_durability_checks_advance_the_known_position(private_queue: Queue, serv
         assert [rollback.lost for rollback in shampoo.rollbacks] == [1]
 
 
+@pytest.mark.costly
 def test_connection_is_checked_only_when_it_reconnects(private_queue: Queue, server: Server, mode: ClientMode) -> None:
     client = mode.open(private_queue).client("c")
     before = count_commands(server, "xrange")
@@ -98,6 +101,7 @@ def test_connection_is_checked_only_when_it_reconnects(private_queue: Queue, ser
     assert count_commands(server, "xrange") == before + 1
 
 
+@pytest.mark.costly
 def test_delayed_reply_in_another_thread_is_not_a_rollback(private_queue: Queue, proxy: Proxy) -> None:
     with (
         Shampoo.connect(proxy.url, profile=private_queue.profile, durability="fsynced") as shampoo,
@@ -113,6 +117,7 @@ def test_delayed_reply_in_another_thread_is_not_a_rollback(private_queue: Queue,
         assert shampoo.rollbacks == []
 
 
+@pytest.mark.costly
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_fork_is_not_a_rollback(private_queue: Queue, server: Server) -> None:
     shampoo = private_queue.shampoo
@@ -129,6 +134,7 @@ def test_fork_is_not_a_rollback(private_queue: Queue, server: Server) -> None:
     assert private_queue.events().count("job.created") == 20
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("rule", ["+info", "-info"])
 def test_lagging_replica_is_not_a_rollback(private_queue: Queue, server: Server, rule: str) -> None:
     server.call("ACL", "SETUSER", "default", rule)
@@ -141,6 +147,7 @@ def test_lagging_replica_is_not_a_rollback(private_queue: Queue, server: Server,
         assert shampoo.rollbacks == []
 
 
+@pytest.mark.costly
 def test_trimmed_history_is_not_a_rollback(server: Server) -> None:
     with Shampoo.connect(server.url, profile="p") as shampoo:
         for length in (2, 1, 1):  # retention always keeps the newest event
@@ -150,6 +157,7 @@ def test_trimmed_history_is_not_a_rollback(server: Server) -> None:
         assert shampoo.rollbacks == []
 
 
+@pytest.mark.costly
 def test_missing_permission_turns_detection_off_with_one_warning(
     server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -59,6 +59,7 @@ def url_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "url"
 
 
+@pytest.mark.costly
 def test_write_to_a_paused_server_follows_the_file(
     start_server: StartServer, mode: ClientMode, url_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -72,6 +73,7 @@ def test_write_to_a_paused_server_follows_the_file(
     assert new.call("DBSIZE")
 
 
+@pytest.mark.costly
 def test_reads_follow_the_file_to_another_server_but_keep_a_working_password(
     start_server: StartServer, mode: ClientMode, url_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

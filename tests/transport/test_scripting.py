@@ -48,6 +48,7 @@ def test_library_is_reloaded_after_a_restart_or_flush(server: Server, shampoo: S
     assert (count_commands(server, "function|load"), count_commands(server, "evalsha")) == (4, 0)
 
 
+@pytest.mark.costly
 def test_cli_commands_are_installed_after_an_interrupted_upload(server: Server, proxy: Proxy) -> None:
     with Shampoo.connect(proxy.url) as shampoo:
         upload = proxy.plan(Kind.LOSE_REPLY, command="FUNCTION")
@@ -56,6 +57,7 @@ def test_cli_commands_are_installed_after_an_interrupted_upload(server: Server, 
     assert server.call("FUNCTION", "LIST", "LIBRARYNAME", "shampoo_cli")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("command", ["FCALL", "FUNCTION"])
 def test_fallback_if_a_command_is_missing(start_server: StartServer, binary: str, command: str) -> None:
     server = start_server("--rename-command", command, "", binary=binary)
@@ -70,6 +72,7 @@ def test_fallback_if_a_command_is_denied(server: Server, mode: ClientMode, rule:
     assert server.call("INFO", "errorstats")["errorstat_NOPERM"] == {"count": 1}
 
 
+@pytest.mark.costly
 def test_library_that_cannot_be_loaded_is_reported_once_with_the_remedy(
     server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -81,6 +84,7 @@ def test_library_that_cannot_be_loaded_is_reported_once_with_the_remedy(
     assert [record.levelname for record in caplog.records if "shampoo scripts load" in record.message] == ["WARNING"]
 
 
+@pytest.mark.costly
 def test_every_engine_module_is_a_table_that_a_stand_in_can_replace(server: Server) -> None:
     library = scripts.library()
     modules = [name for name in library.modules if name.startswith("engine.")]
@@ -90,6 +94,7 @@ def test_every_engine_module_is_a_table_that_a_stand_in_can_replace(server: Serv
     }
 
 
+@pytest.mark.costly
 def test_eval_caches_a_script_that_cannot_be_loaded(server: Server, mode: ClientMode) -> None:
     server.call("ACL", "SETUSER", "default", "-function", "-script")
     shampoo = mode.connect(server.url, retry_seconds=0)
@@ -100,6 +105,7 @@ def test_eval_caches_a_script_that_cannot_be_loaded(server: Server, mode: Client
         shampoo.client("c").lane_list()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("rule", ["+script", "-script"])
 def test_fallback_keeps_a_pipeline_in_order(server: Server, shampoo: Shampoo, rule: str) -> None:
     run_one_job(shampoo)
@@ -109,6 +115,7 @@ def test_fallback_keeps_a_pipeline_in_order(server: Server, shampoo: Shampoo, ru
     assert [claim.payload for _ in range(4) for claim in client.claim_many(100)] == payloads
 
 
+@pytest.mark.costly
 def test_full_server_drains_without_the_library_and_loads_it_later(
     server: Server, shampoo: Shampoo, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -128,6 +135,7 @@ def test_full_server_drains_without_the_library_and_loads_it_later(
     assert count_commands(server, "evalsha") == 0
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("loaded", [True, False])
 def test_replica_serves_a_read_only_user(server: Server, shampoo: Shampoo, loaded: bool) -> None:
     run_one_job(shampoo)
@@ -139,6 +147,7 @@ def test_replica_serves_a_read_only_user(server: Server, shampoo: Shampoo, loade
     assert shampoo.transport.locator.scripting.uses_functions == loaded
 
 
+@pytest.mark.costly
 def test_mode_can_be_forced(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHAMPOO_SCRIPTING", "evalsha")
     with Shampoo.connect(server.url) as shampoo:
@@ -155,6 +164,7 @@ def test_mode_can_be_forced(server: Server, monkeypatch: pytest.MonkeyPatch) -> 
         Shampoo.connect(server.url)
 
 
+@pytest.mark.costly
 def test_commands_list_load_and_prune_only_our_libraries(server: Server) -> None:
     old, kept, current = "shampoo_" + "0" * 12, "shampoo_" + "f" * 12, scripts.library().name
     for name in (old, kept, "shampoo_foreign"):

@@ -79,6 +79,7 @@ def test_socket_path_in_a_redis_url_gets_a_hint() -> None:
         Shampoo.connect("redis:///run/redis.sock")
 
 
+@pytest.mark.costly
 def test_options_reach_the_server(start_server: StartServer, mode: ClientMode, socket_path: str) -> None:
     server = start_server("--unixsocket", socket_path)
     run_one_job(mode.connect(f"redis+socket://{socket_path}?virtual_host=3&socket_keepalive=true"))

@@ -215,6 +215,7 @@ def test_short_or_public_variable_is_not_masked(name: str, value: str, monkeypat
     assert mask_for_storage(f"cannot use {value}") == f"cannot use {value}"
 
 
+@pytest.mark.costly
 def test_long_line_is_streamed_whole_and_masked() -> None:
     text = "a word or two, and then postgres://ann:hunter2@db/shop?page=1 " * (CONTEXT_CHARS // 10)
     pieces = (text[start : start + 997] for start in range(0, len(text), 997))

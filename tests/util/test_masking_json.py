@@ -81,6 +81,7 @@ def test_escaped_name_is_still_a_secrets() -> None:
     assert mask_json(r'{"p\u0061ssword": "hunter2"}') == r'{"p\u0061ssword": "***"}'
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("start", ["", "[" * 200_000], ids=["cut short", "too deep"])
 def test_other_text_is_masked_without_decoding(start: str) -> None:
     assert mask_json(start + r'{"a": "Cookie: hunter2\nhunter2", "b') == start + '{"a": "Cookie: ***", "b'

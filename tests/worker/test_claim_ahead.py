@@ -332,6 +332,7 @@ def test_burst_run_ends_only_after_a_claim_that_follows_the_last_outcomes() -> N
 # A real worker. Its clock is frozen, so that every run counts as short on any machine.
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("event", ["half a second", "shutdown"])
 def test_jobs_behind_a_slow_one_go_back_with_their_attempts(
     harness: Harness, worker_clock: WorkerClock, gate: Gate, event: str
@@ -353,6 +354,7 @@ def test_jobs_behind_a_slow_one_go_back_with_their_attempts(
         assert run.stop().completed == 101
 
 
+@pytest.mark.costly
 @pytest.mark.direct_only
 @pytest.mark.parametrize(
     ("arguments", "claims_ahead"),

@@ -8,6 +8,7 @@ from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, make_worker
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("cause", ["time limit", "cancel and retry", "release"])
 def test_job_starts_again_once_its_thread_has_returned(
     harness: Harness, gate: Gate, cause: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch

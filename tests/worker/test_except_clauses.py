@@ -325,6 +325,7 @@ def test_middleware_cancels_a_decision_only_by_name(source: str) -> None:
         run(source, passing, broadly)
 
 
+@pytest.mark.costly
 def test_loop_keeps_a_bounded_number_of_decisions_and_the_swallowed_one() -> None:
     alive = weakref.WeakSet[Release]()
 

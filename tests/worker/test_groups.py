@@ -41,6 +41,7 @@ def test_freed_slot_is_reused_in_the_same_round_trip(harness: Harness) -> None:
     assert harness.script_calls_per_job(concurrency=8) == 1
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("exception", [Release, Fail, Defer])
 def test_burst_outlasts_a_group_delay(harness: Harness, exception: Any) -> None:
     worker, claimed_at_ms = Worker(), []

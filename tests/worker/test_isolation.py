@@ -266,6 +266,7 @@ def test_unreadable_memory_does_not_cost_a_job_its_result(harness: Harness, monk
     assert harness.burst(make_worker("process", max_memory_mb=10_000)).completed == 1
 
 
+@pytest.mark.costly
 def test_worker_that_cannot_list_processes_kills_them_and_warns_once(
     harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -292,6 +293,7 @@ def test_dropped_django_connection_does_not_reach_the_next_job(harness: Harness,
     assert {harness.job(job_id).state for job_id in jobs} == {"completed"}, process.stderr
 
 
+@pytest.mark.costly
 def test_worker_refuses_to_start_under_gevent(harness: Harness, tmp_path: Path) -> None:
     process = run_app(harness, tmp_path, GEVENT_APP)
     assert process.returncode == 2
@@ -312,6 +314,7 @@ def test_worker_refuses_to_start_if_a_hook_applies_eventlet(harness: Harness, mo
         harness.burst(worker)
 
 
+@pytest.mark.costly
 def test_job_hook_keeps_its_django_connection_until_that_fails(harness: Harness, tmp_path: Path) -> None:
     for action in ("keep", "drop", "meet the error", "keep", "keep"):
         harness.create(action)
@@ -319,6 +322,7 @@ def test_job_hook_keeps_its_django_connection_until_that_fails(harness: Harness,
     assert result.stdout.split() == ["connected", "queried", "queried"] * 2
 
 
+@pytest.mark.costly
 def test_djangos_cleanup_passes_on_an_exception_that_cannot_be_changed(harness: Harness, tmp_path: Path) -> None:
     source = "import dataclasses\n@dataclasses.dataclass(frozen=True)\nclass Declined(Exception): ...\n"
     jobs = [harness.create(kind=kind) for kind in ("thread", "async")]

@@ -72,6 +72,7 @@ def test_middleware_and_handler_read_it_and_logs_do_not(
     assert "private-id" not in f"{caplog.text} {queued} {harness.queue.shampoo.history()}"
 
 
+@pytest.mark.costly
 def test_every_way_of_creating_a_job_attaches_it(app: App) -> None:
     job = app.job(kind="k")(read_context)
     app.on_enqueue(lambda: LARGEST)

@@ -42,6 +42,7 @@ def test_lease_is_renewed_repeatedly_while_the_event_loop_is_blocked(
     assert harness.events(job_id) == ["created", "claimed", "completed"]
 
 
+@pytest.mark.costly
 @pytest.mark.direct_only
 def test_renewal_counts_without_replica_confirmation(
     harness: Harness, gate: Gate, worker_clock: WorkerClock, caplog: pytest.LogCaptureFixture

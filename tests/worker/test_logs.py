@@ -64,6 +64,7 @@ def test_log_survives_the_crash_of_a_handler_process(harness: Harness) -> None:
     assert (harness.job(job_id).errors[0].type, harness.log(job_id)) == ("ProcessDied", "last words\n")
 
 
+@pytest.mark.costly
 def test_log_is_sent_before_a_time_limit_or_a_shutdown_ends_the_attempt(
     harness: Harness, gate: Gate, worker_clock: WorkerClock
 ) -> None:
@@ -82,6 +83,7 @@ def test_log_is_sent_before_a_time_limit_or_a_shutdown_ends_the_attempt(
     assert (harness.events(interrupted)[-1], harness.log(interrupted)) == ("deferred", "before\nafter ?")
 
 
+@pytest.mark.costly
 def test_every_short_job_keeps_its_log(harness: Harness) -> None:
     jobs = harness.create_many(40)
     assert harness.burst(make_logging_worker(concurrency=20)).completed == 40
@@ -122,6 +124,7 @@ def test_flood_sends_four_entries_a_second_and_keeps_the_newest_output(
     assert harness.log(job_id).endswith("€end\n")
 
 
+@pytest.mark.costly
 @pytest.mark.direct_only
 @pytest.mark.parametrize(
     "error, expected", [(Unavailable(outcome_unknown=True), [1, 1, 2]), (RequestRejected("filtered"), [1, 2])]
@@ -165,6 +168,7 @@ def test_full_server_does_not_change_the_outcome(harness: Harness, caplog: pytes
     assert f"cannot store the log of job {job_id}" in caplog.text  # so the outcome left after a reply, not a timeout
 
 
+@pytest.mark.costly
 @pytest.mark.direct_only
 def test_append_without_a_reply_holds_up_neither_renewals_nor_the_outcome(
     harness: Harness, gate: Gate, worker_clock: WorkerClock, monkeypatch: pytest.MonkeyPatch

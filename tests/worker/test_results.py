@@ -52,6 +52,7 @@ def test_any_exception_is_recorded_and_frees_its_slot(harness: Harness, pool: st
         assert len(reason) <= limit("reason")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "max_attempts, options, delays",
     [
@@ -260,6 +261,7 @@ def test_result_or_traceback_reaches_the_producer(harness: Harness, pool: str) -
     assert [(error.type, error.message) for error in harness.job(failed).errors] == [("ValueError", "outer")] * 2
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("pool", ["thread", "async"])
 def test_time_limit_stores_the_stack(harness: Harness, gate: Gate, pool: str) -> None:
     job_id = harness.create("wait", gate.path)

@@ -72,6 +72,7 @@ def test_shutdown_defers_a_job_that_retries_nothing(harness: Harness, gate: Gate
         assert run.stop(now=True).deferred == 1
 
 
+@pytest.mark.costly
 def test_testing_applies_the_options_and_still_defers() -> None:
     app = App()
     errors = [Defer(delay_seconds=1), KeyError(), ValueError()]

@@ -111,6 +111,7 @@ def test_stuck_thread_is_abandoned_and_its_job_deferred(
     assert harness.events(job_id) == ["created", "claimed", "deferred"]
 
 
+@pytest.mark.costly
 def test_stop_racing_with_a_wakeup_leaves_no_job_claimed(harness: Harness) -> None:
     rng = random.Random(5)
     for _ in range(15):
@@ -123,6 +124,7 @@ def test_stop_racing_with_a_wakeup_leaves_no_job_claimed(harness: Harness) -> No
         assert harness.job(job_id).state in ("completed", "queued")
 
 
+@pytest.mark.costly
 def test_sigterm_works_while_the_loop_is_blocked_and_handlers_are_restored(harness: Harness) -> None:
     original = signal.getsignal(signal.SIGTERM)
     worker = Worker()

@@ -24,6 +24,7 @@ def test_swallowed_decision_decides(harness: Harness, pool: Any) -> None:
     assert jobs["fail"].reason == "not paid"
 
 
+@pytest.mark.costly
 def test_swallowed_decision_decides_in_a_test() -> None:
     app = App()
     ship = app.job(swallowing.ship)

@@ -163,6 +163,7 @@ def notify_socket(request: pytest.FixtureRequest, socket_path: str) -> Iterator[
         yield name, listener
 
 
+@pytest.mark.costly
 def test_systemd_receives_ready_watchdog_and_stopping(
     harness: Harness, notify_socket: tuple[str, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:

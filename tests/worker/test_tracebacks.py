@@ -64,6 +64,7 @@ SHAPES: dict[str, Callable[[], Exception]] = {
 }
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("shape", SHAPES)
 def test_shortened_traceback_keeps_the_jobs_frames_and_the_final_error(
     harness: Harness, caplog: pytest.LogCaptureFixture, shape: str
@@ -313,6 +314,7 @@ HUGE: dict[str, Callable[[str], Exception]] = {
 }
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("shape", HUGE)
 def test_huge_exception_is_never_copied(shape: str) -> None:
     text = "start " + "x" * 50_000_000

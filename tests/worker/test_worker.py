@@ -97,6 +97,7 @@ def test_unknown_principal_raises(harness: Harness) -> None:
         make_worker().run(harness.shampoo, "nobody")
 
 
+@pytest.mark.costly
 def test_disabling_the_principal_stops_an_idle_worker(harness: Harness, worker_clock: WorkerClock) -> None:
     with harness.run(make_worker()) as run:
         harness.await_idle()

@@ -103,6 +103,7 @@ REOPEN = "sys.stderr.close(); sys.stderr = open(2, 'w', closefd=False)"
 MOVE = "sys.stderr = open('moved', 'w')"
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("kind", "in_job", "log_format"),
     [
@@ -146,6 +147,7 @@ sys.stderr = StandIn()
 """
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("kind", "attributes"),
     [

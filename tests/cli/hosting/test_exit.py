@@ -8,7 +8,7 @@ import pytest
 from tests.cli.hosting.helpers import run_jobs
 from tests.worker.helpers import Harness, is_alive
 
-pytestmark = pytest.mark.direct_only
+pytestmark = [pytest.mark.direct_only, pytest.mark.costly]
 
 USE_EXECUTORS = """
 import asyncio, atexit, os, threading

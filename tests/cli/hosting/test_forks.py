@@ -7,7 +7,7 @@ import pytest
 from tests.cli.hosting.helpers import COMMAND, SCRIPT, run_jobs
 from tests.worker.helpers import Harness
 
-pytestmark = pytest.mark.direct_only
+pytestmark = [pytest.mark.direct_only, pytest.mark.costly]
 
 each_host = pytest.mark.parametrize(
     ("kind", "command"),

@@ -12,6 +12,8 @@ from tests.cli.hosting.helpers import COMMAND
 from tests.support.cli import Cli
 from tests.worker.helpers import Harness
 
+pytestmark = pytest.mark.costly
+
 SPEAKER = """
 import logging
 def speak():

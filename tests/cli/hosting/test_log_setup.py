@@ -9,6 +9,7 @@ from shampoo_queue.cli import render
 from shampoo_queue.cli.hosting.log_setup import LogHandler
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("as_json", [False, True])
 def test_exception_is_logged_without_credentials(as_json: bool, capsys: pytest.CaptureFixture[str]) -> None:
     error = ValueError("?" * 500_000, "https://ann:hunter2@example.com/?key=hunter2", {"Cookie": "hunter2"})

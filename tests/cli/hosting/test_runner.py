@@ -91,6 +91,7 @@ def test_concurrency_option_limits_all_kinds_together(harness: Harness, cli: Cli
     assert harness.queue.events()[-6:] == ["job.claimed", "job.completed"] * 3
 
 
+@pytest.mark.costly
 @pytest.mark.direct_only
 @pytest.mark.parametrize("second_ends", [True, False])
 def test_exit_waits_for_a_thread_that_another_starts(monkeypatch: pytest.MonkeyPatch, second_ends: bool) -> None:

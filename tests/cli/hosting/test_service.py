@@ -94,6 +94,7 @@ def get(port: int, path: str) -> tuple[int, str]:
 # Logging
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("command", [WORK_APP, pytest.param([sys.executable, "app.py"], marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
     "setup", [name if name == "dictConfig" else pytest.param(name, marks=pytest.mark.slow) for name in SETUPS]
@@ -277,6 +278,7 @@ def test_supervisor_forwards_a_forced_stop(harness: Harness, gate: Gate) -> None
 # Health port
 
 
+@pytest.mark.costly
 def test_only_readiness_depends_on_redis(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     from shampoo_queue.cli.hosting import health_port
 

@@ -55,6 +55,7 @@ def test_output_of_a_job_stays_on_the_screen(harness: Harness) -> None:
     assert {"WARNING:shop:from logging", "ValueError: from an error"} <= lines
 
 
+@pytest.mark.costly
 def test_job_can_be_debugged_and_gets_a_log_line(harness: Harness) -> None:
     job_id = harness.create()
     with work(harness, "worker.handles('k')(debug)", "--burst") as terminal:
@@ -66,6 +67,7 @@ def test_job_can_be_debugged_and_gets_a_log_line(harness: Harness) -> None:
         assert f"INFO job ended id={job_id}" in terminal.read()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "setup, options",
     [
@@ -86,6 +88,7 @@ def test_stop_at_a_breakpoint_leaves_the_terminal_as_it_was(harness: Harness, se
         assert not terminal.has_changed_modes()
 
 
+@pytest.mark.costly
 def test_worker_that_a_script_runs_restores_the_terminal_too(harness: Harness) -> None:
     harness.create()
     script = TASKS + "worker.handles('k')(debug)\n"

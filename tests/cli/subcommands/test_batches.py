@@ -87,6 +87,7 @@ def test_missing_parent_is_explained(cli: Cli) -> None:
     assert result.status == 1 and "line 1: a job or batch in after" in result.err
 
 
+@pytest.mark.costly
 def test_load_that_is_not_durable_leaves_the_batch_open(cli: Cli, client: Client) -> None:
     load(cli, b"a\n\xff\n")
     result = load(cli, b"a\nb\n", "--durability", "replicated:1", "--durability-seconds", "0.1")
@@ -109,6 +110,7 @@ def test_bad_line_is_named_and_can_be_corrected(anywhere: Cli, client: Client, b
     assert claim_payloads(client) == ["a", "b", "c", "d"]
 
 
+@pytest.mark.costly
 def test_full_quota_is_reported_with_the_line(anywhere: Cli, client: Client) -> None:
     ops = anywhere.queue.shampoo.ops
     ops.change_setting("max_jobs", 120)
@@ -192,6 +194,7 @@ def test_wait_for_an_open_batch_says_so_and_times_out(cli: Cli, client: Client) 
     assert "still open" in result.err and "timeout" in result.err
 
 
+@pytest.mark.costly
 def test_open_batch_can_be_closed_or_cancelled(anywhere: Cli, client: Client) -> None:
     (closed, _), (cancelled, _) = fill(client, 0, close=False), fill(client, 250, close=False)
     reports = [follow(client, after=[batch_id]) for batch_id in (closed, cancelled)]
@@ -280,6 +283,7 @@ def test_retry_of_a_batch_undoes_its_cancellation_but_not_that_of_one_job(cli: C
     assert result == {"retried": 1, "rejected": {}}
 
 
+@pytest.mark.costly
 def test_retry_of_a_batch_undoes_an_interrupted_cancellation(cli: Cli, client: Client) -> None:
     batch_id, _ = fill(client, 250)
     client.job_claim()
@@ -299,6 +303,7 @@ def test_retry_by_other_filters_leaves_cancelled_batches_alone(cli: Cli, client:
     assert [(batch.pending, batch.cancelled) for batch in map(client.batch, (wrong, good))] == [(0, True), (2, False)]
 
 
+@pytest.mark.costly
 def test_cancel_says_how_many_jobs_are_still_stopping(anywhere: Cli, client: Client) -> None:
     batch_id, _ = fill(client, 150)
     client.claim_many(2)
@@ -307,6 +312,7 @@ def test_cancel_says_how_many_jobs_are_still_stopping(anywhere: Cli, client: Cli
     assert counts(client, batch_id) == ("running", 2, 0, 148)
 
 
+@pytest.mark.costly
 def test_results_prints_every_page_as_lines_of_json(anywhere: Cli, client: Client) -> None:
     batch_id, _ = fill(client, 104)
     *claims, last, reference, null = client.claim_many(104)

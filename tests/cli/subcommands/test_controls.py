@@ -24,6 +24,7 @@ def test_kind_limit_commands(cli: Cli) -> None:
     assert [kind["kind"] for kind in cli.done("kind", "list")["kinds"]] == ["a b:%"]
 
 
+@pytest.mark.costly
 def test_rate_and_concurrency_limits_are_independent(cli: Cli) -> None:
     assert cli.run("kind", "limit", "k").status == 2
     assert cli.run("kind", "limit", "k", "2", "--per", "group").status == 2

@@ -69,6 +69,7 @@ def test_next_run_loads_only_the_missing_lines_in_any_order(command: Command) ->
     assert command.list_payloads() == sorted(lines)
 
 
+@pytest.mark.costly
 def test_run_with_other_lines_fails_its_job(command: Command) -> None:
     command.load("ab\0")
     command.crash()
@@ -79,12 +80,14 @@ def test_run_with_other_lines_fails_its_job(command: Command) -> None:
     assert command.load("ac").status == 65
 
 
+@pytest.mark.costly
 def test_load_continues_what_its_run_has_begun(command: Command) -> None:
     batch_id = command.run("call batch_create --name pages").json["batch_id"]
     follow_up = command.run(f"""call job_enqueue --kind combine --after '["{batch_id}"]'""").json["job_id"]
     assert (command.load("ab").json["status"], command.client.job(follow_up).status) == ("running", "blocked")
 
 
+@pytest.mark.costly
 def test_closed_batch_refuses_a_new_line(command: Command) -> None:
     command.load("ab")
     result = command.load("abc")
@@ -92,6 +95,7 @@ def test_closed_batch_refuses_a_new_line(command: Command) -> None:
     assert command.list_payloads() == ["a", "b"]
 
 
+@pytest.mark.costly
 def test_retry_repeats_only_the_jobs_outside_a_batch(command: Command) -> None:
     for _ in range(2):
         command.crash()
@@ -104,6 +108,7 @@ def test_retry_repeats_only_the_jobs_outside_a_batch(command: Command) -> None:
     assert command.list_payloads() == ["a", "c", "c"]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("close", ["call batch_close --batch-id", "batch close"])
 def test_close_that_cancels_the_batch_exits_with_an_error(command: Command, close: str) -> None:
     for payload in "ab":
@@ -133,6 +138,7 @@ def test_project_of_the_job_is_only_the_default(
     assert (client.job(job_id).project, command.load("a", options, **env).json["project"]) == (project, project)
 
 
+@pytest.mark.costly
 def test_claim_is_left_out_if_the_caller_cannot_see_the_job(command: Command) -> None:
     command.job_id = command.cli.queue.principal("other", "x", conductor=True).enqueue(kind="k", project="x").job_id
     assert command.run("call job_enqueue --kind k --project p").status == 0
@@ -170,6 +176,7 @@ def test_close_of_a_lost_command_changes_nothing(command: Command, close: str) -
     assert (command.run(f"{close} {batch_id}").status, command.client.batch(batch_id).status) == (0, "completed")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("command", ["direct"], indirect=True)
 def test_doctor_advises_to_close_a_batch_only_once_its_filling_job_has_finished(command: Command) -> None:
     batch_id = command.run("call batch_create --name pages").json["batch_id"]

@@ -32,6 +32,7 @@ def test_limit_prints_a_hint_only_if_more_events_exist(cli: Cli) -> None:
     assert cli.run("history", "--limit", "4").err == ""
 
 
+@pytest.mark.costly
 def test_history_spans_pages(cli: Cli) -> None:
     cli.queue.shampoo.registry.add_principal("many", grants=[str(n) for n in range(999)])
     assert [event["id"] for event in cli.done("history", "--limit", "1002")["events"]] == list(range(1, 1003))
@@ -115,6 +116,7 @@ def test_archive_has_each_event_once_after_a_kill(cli: Cli, tmp_path: Path, lost
     assert event_ids(archive.read_bytes()) == [5]
 
 
+@pytest.mark.costly
 def test_gaps_are_reported_once(cli: Cli, tmp_path: Path) -> None:
     command = ("history", "--cursor-file", str(tmp_path / "cursor"))
     assert cli.run(*command).err == ""

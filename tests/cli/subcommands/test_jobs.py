@@ -270,6 +270,7 @@ def test_retry_shows_that_a_job_is_still_delayed(cli: Cli) -> None:
     assert cli.done("job", "retry", job_id)["status"] == "delayed"
 
 
+@pytest.mark.costly
 def test_requeue_exhausted(populated: Cli) -> None:
     add_exhausted_job(populated, "m")
     assert populated.done("job", "retry", "-y", "--status", "exhausted", "--kind", "m") == {
@@ -292,6 +293,7 @@ def test_requeue_failed(populated: Cli) -> None:
     assert {claim.job_id for claim in worker.claim_many(9, kind="m")} == set(failed)
 
 
+@pytest.mark.costly
 def test_failures_are_listed_and_retried_by_cause(cli: Cli) -> None:
     add_jobs(cli, 3)
     worker = cli.queue.shampoo.client("w")
@@ -334,6 +336,7 @@ def test_run_now(cli: Cli) -> None:
     assert cli.run("job", "run-now", job_id).error == "1 job_not_delayed"
 
 
+@pytest.mark.costly
 def test_run_now_by_filter_takes_delayed_jobs_only_by_their_status(cli: Cli) -> None:
     add_jobs(cli, 3)
     cli.queue.shampoo.client("c").enqueue(kind="k", project="p", delay_seconds=600)
@@ -347,6 +350,7 @@ def test_run_now_by_filter_takes_delayed_jobs_only_by_their_status(cli: Cli) -> 
     assert [cli.done("job", "run-now", "--yes", *each)["expedited"] for each in filters] == [2, 1, 1]
 
 
+@pytest.mark.costly
 def test_cancel_a_kind(populated: Cli) -> None:
     add_jobs(populated, 120, kind="k")
     assert populated.done("job", "cancel", "-y", "--kind", "k", "--project", "q", "--reason", "none") == {
@@ -364,6 +368,7 @@ def test_cancel_a_kind(populated: Cli) -> None:
     assert {event.actor for event in failed} == {"operator"} and len(failed) == 132
 
 
+@pytest.mark.costly
 def test_cancel_a_kind_includes_jobs_that_change_during_the_scan(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     conductor, worker = cli.queue.shampoo.client("c"), cli.queue.shampoo.client("w", holder="h")
     conductor.create_many([{"kind": "k", "project": "p"}] * 250)
@@ -395,6 +400,7 @@ def test_bulk_rejections_are_counted_and_fail_the_command(cli: Cli) -> None:
     assert (result.status, result.json) == (1, {"cancelled": 1, "rejected": {"job_already_terminal": 1}})
 
 
+@pytest.mark.costly
 def test_repair_fails_the_remaining_dependents(cli: Cli) -> None:
     (parent,) = add_jobs(cli)
     cli.queue.shampoo.client("c").create_many([{"kind": "k", "project": "p", "after": [parent]}] * 150)

@@ -46,6 +46,7 @@ def test_prune_ends_on_a_busy_queue(cli: Cli, monkeypatch: pytest.MonkeyPatch) -
     assert cli.done("prune") == {"jobs": 3, "events": 0, "status": "done"}
 
 
+@pytest.mark.costly
 def test_prune_builds_a_listing_index_anew_that_is_out_of_step(cli: Cli) -> None:
     cli.queue.principal("boss", "a", conductor=True).create_many([{"kind": "k", "project": "a"}] * 500)
     cli.queue.command("HINCRBY", cli.queue.key("profile"), "listed", 1)

@@ -44,6 +44,7 @@ def test_payload_of_job_get_is_a_flag(cli: Cli) -> None:
     assert "UTF-8 bytes" not in usage and "reads stdin" not in usage.partition("--args")[0]
 
 
+@pytest.mark.costly
 def test_tools_text_shows_limits(cli: Cli) -> None:
     output = " ".join(cli.run("tools", "--text").out.decode().split())
     for expected in (

@@ -16,6 +16,7 @@ def begin_cancel(client: Client, batch_id: str) -> None:
     assert client.execute(cancel_some(client.caller, batch_id)).clearing
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("options", [{}, {"priority": 5}, {"priority": -5}, {"group": "g", "group_limit": 9}])
 @pytest.mark.parametrize(("later_kind", "claimed_kind"), [("k", "k"), ("k", None), ("other", None)])
 def test_job_behind_a_cancelled_batch_does_not_wait_until_it_is_cleared(
@@ -29,6 +30,7 @@ def test_job_behind_a_cancelled_batch_does_not_wait_until_it_is_cleared(
     assert counts(client, batch_id) == ("failed", 0, 0, 350)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("cause", ["retry", "parent", "delay"])
 @pytest.mark.parametrize(("priority", "groups"), [(0, 0), (5, 0), (0, 1), (-1, 350)])
 def test_claim_passes_a_cancelled_batch_that_was_queued_late(
@@ -51,6 +53,7 @@ def test_claim_passes_a_cancelled_batch_that_was_queued_late(
     assert client.batch(batch_id).pending == 150  # the cancellation and one claim have each done a step
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("later_kind", "claimed_kind"), [("k", "k"), ("other", None)])
 def test_one_claim_passes_two_cancelled_batches(client: Client, later_kind: str, claimed_kind: str | None) -> None:
     batch_ids = [fill(client, 250)[0] for _ in range(2)]
@@ -61,6 +64,7 @@ def test_one_claim_passes_two_cancelled_batches(client: Client, later_kind: str,
     assert sorted(client.batch(batch_id).pending for batch_id in batch_ids) == [50, 150]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
 def test_job_among_those_of_a_cancelled_batch_is_served(client: Client) -> None:
     batch_id, _ = fill(client, 250, close=False)
@@ -70,6 +74,7 @@ def test_job_among_those_of_a_cancelled_batch_is_served(client: Client) -> None:
     assert client.job_claim(kind="k").job_id == among
 
 
+@pytest.mark.costly
 def test_job_that_is_released_during_the_clearing_does_not_start_again(client: Client) -> None:
     batch_id, _ = fill(client, 350, close=False)
     client.enqueue(kind="last", batch_id=batch_id)
@@ -80,6 +85,7 @@ def test_job_that_is_released_during_the_clearing_does_not_start_again(client: C
     assert client.job(claim.job_id).cancelled
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("has_failed", [False, True])
 def test_retry_of_one_job_during_the_clearing_brings_back_only_that_job(client: Client, has_failed: bool) -> None:
     batch_id, job_ids = fill(client, 350)

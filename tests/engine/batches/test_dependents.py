@@ -79,6 +79,7 @@ def test_retry_makes_a_job_pending_and_brings_back_the_after_dependents(client: 
     assert (counts(client, batch_id), statuses(client, report)) == (("completed", 0, 2, 0), ["queued"])
 
 
+@pytest.mark.costly
 def test_retry_brings_back_more_dependents_than_one_script_visits(queue: Queue, client: Client) -> None:
     batch_id, (job_id,) = fill(client, 1)
     client.create_many([{"kind": "follow_up", "project": "p", "after": [batch_id]}] * 250)

@@ -55,6 +55,7 @@ def test_batch_stays_failed_once_the_skipped_job_is_deleted(client: Client, queu
     assert client.batch_close(batch_id).status == "failed"
 
 
+@pytest.mark.costly
 def test_more_batches_than_one_step_visits_wait_for_one_job(client: Client, holder: str) -> None:
     for _ in range(130):
         fill(client, 1, unique_key="u")

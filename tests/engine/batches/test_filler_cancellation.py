@@ -97,6 +97,7 @@ def test_retry_leaves_a_batch_that_has_ended_or_that_a_caller_has_cancelled(queu
     ]
 
 
+@pytest.mark.costly
 def test_more_batches_than_one_step_visits_are_cancelled_and_brought_back_twice(queue: Queue, client: Client) -> None:
     claim = start_filler(client)
     client.create_many([{"kind": "follow_up", "project": "p", "after": [claim.job_id]}] * 120)
@@ -112,6 +113,7 @@ def test_more_batches_than_one_step_visits_are_cancelled_and_brought_back_twice(
         claim = client.job_claim(kind="filler")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("waits", [False, True])
 def test_batch_that_an_interrupted_retry_has_missed_comes_back_later(queue: Queue, client: Client, waits: bool) -> None:
     claim = start_filler(client)
@@ -130,6 +132,7 @@ def test_batch_that_an_interrupted_retry_has_missed_comes_back_later(queue: Queu
     assert not client.batch(missed).cancelled
 
 
+@pytest.mark.costly
 def test_retry_brings_back_the_batches_of_many_children(queue: Queue, client: Client) -> None:
     root = start_filler(client)
     upper = fan_out(client, root, 60)

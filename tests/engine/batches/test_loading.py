@@ -126,6 +126,7 @@ def test_lines_are_loaded_while_a_pipe_has_stalled(client: Client) -> None:
         assert loading.result() == 2
 
 
+@pytest.mark.costly
 def test_memory_does_not_grow_with_the_input(unaudited: Queue) -> None:
     client = unaudited.principal("c", "p", conductor=True)
     tracemalloc.start()

@@ -78,6 +78,7 @@ def test_only_the_duplicate_of_a_job_outside_the_batch_is_missed(client: Client)
     check_refused(client, second, "a job outside it", [])
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("uneven", [None, 0, 399])
 def test_any_number_of_kinds_takes_bounded_room(queue: Queue, client: Client, uneven: int | None) -> None:
     kinds = [f"{number:064}" for number in range(400)]

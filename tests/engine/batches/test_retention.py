@@ -35,6 +35,7 @@ def test_results_are_kept_until_the_last_dependent_has_finished(
             client.complete(claim, result="done")
 
 
+@pytest.mark.costly
 def test_many_results_are_released_in_steps_that_a_new_dependent_stops(
     queue: Queue, client: Client, clock: Clock
 ) -> None:

@@ -114,6 +114,7 @@ def test_job_that_is_retried_before_a_failure_reaches_it_is_not_stranded(queue: 
     assert client.job_claim(kind="child").job_id == child
 
 
+@pytest.mark.costly
 def test_job_that_the_steps_have_not_reached_waits_for_its_retried_parent(queue: Queue, client: Client) -> None:
     parent = enqueue(client)
     hold_up_steps(client, parent)

@@ -68,6 +68,7 @@ def test_dependent_fails_and_names_its_parent(
     assert (job.status, job.reason) == ("failed", f"dependency {parent} {cause}")
 
 
+@pytest.mark.costly
 def test_rejected_calls_change_nothing_even_while_steps_are_pending(queue: Queue, client: Client) -> None:
     hidden = enqueue(queue.principal("stranger", "secret", conductor=True), project="secret")
     parent, elsewhere = enqueue(client), enqueue(client, project="other")
@@ -117,6 +118,7 @@ def test_claim_continues_pending_steps(client: Client) -> None:
     assert client.job_claim(kind="k").job_id == last
 
 
+@pytest.mark.costly
 def test_failure_runs_down_a_chain_without_naming_the_caller(queue: Queue, client: Client) -> None:
     chain = [enqueue(client)]
     for _ in range(MANY):

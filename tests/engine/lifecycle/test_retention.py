@@ -77,6 +77,7 @@ def test_size_limits_delete_the_oldest_jobs(
     assert stored_job_ids(queue) == {*finished[3:], trigger}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("state", "setting"), LIMITS_OF)
 def test_age_counts_from_when_a_job_finished(
     queue: Queue, clock: Clock, jobs: JobFactory, state: State, setting: str
@@ -142,6 +143,7 @@ def test_job_traffic_does_not_push_out_other_events(queue: Queue, jobs: JobFacto
 # What is deleted
 
 
+@pytest.mark.costly
 def test_unfinished_jobs_are_never_deleted(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     queue.shampoo.ops.retry(queue.shampoo.ops.jobs(status="failed").entries[0].job_id)
@@ -298,6 +300,7 @@ def test_maintenance_lock_suspends_steps_until_it_expires(queue: Queue, clock: C
     assert prune_jobs(queue) == 2
 
 
+@pytest.mark.costly
 def test_failing_step_is_recorded_and_does_not_fail_the_call(queue: Queue, jobs: JobFactory) -> None:
     finished = jobs.finish(2)
     set_retention(queue, keep_jobs=0)
@@ -328,6 +331,7 @@ def test_job_that_cannot_be_read_fails_the_step_and_stays_indexed(queue: Queue, 
     assert prune_jobs(queue) == 2
 
 
+@pytest.mark.costly
 def test_work_per_call_is_bounded_after_lowering_a_limit(queue: Queue, jobs: JobFactory) -> None:
     finish_in_batches(jobs, 1_000)
     set_retention(queue, keep_jobs=10)
@@ -340,6 +344,7 @@ def test_work_per_call_is_bounded_after_lowering_a_limit(queue: Queue, jobs: Job
     assert prune_jobs(queue) == 191
 
 
+@pytest.mark.costly
 def test_backlog_of_failures_does_not_stop_the_deletion_of_successes(queue: Queue, jobs: JobFactory) -> None:
     finish_in_batches(jobs, 250, "failed")
     finish_in_batches(jobs, 150)

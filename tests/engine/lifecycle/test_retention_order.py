@@ -111,6 +111,7 @@ def test_reserved_job_is_deleted_when_it_is_too_old(queue: Queue, clock: Clock, 
     assert failed_ids(queue) == set(failures)
 
 
+@pytest.mark.costly
 def test_root_of_a_chain_outlasts_it_although_its_links_are_deleted_as_they_fail(queue: Queue, client: Client) -> None:
     set_retention(queue, keep_failed=1)
     chain = [add(client, "k")]
@@ -226,6 +227,7 @@ def test_deleted_job_that_never_ran_does_not_excuse_a_lost_failure(unaudited: Qu
     assert [finding.code for finding in admin.doctor(unaudited.shampoo, history_only=True)] == ["record_lost"]
 
 
+@pytest.mark.costly
 def test_repair_moves_a_job_to_the_index_of_its_rank(queue: Queue, client: Client) -> None:
     add_failure(client)
     add_cancelled(client)

@@ -1,5 +1,7 @@
 """The report on whether retention keeps up."""
 
+import pytest
+
 from shampoo_queue import Client
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.manage.retention import Retention, RetentionStatus, read_retention
@@ -32,6 +34,7 @@ def test_profile_at_its_limits_is_not_over_them(unaudited: Queue) -> None:
     assert read(unaudited).over_limits == {}
 
 
+@pytest.mark.costly
 def test_each_count_and_size_is_reported_with_its_excess(unaudited: Queue) -> None:
     clients = add_principals(unaudited)
     finish(clients, 510)

@@ -61,6 +61,7 @@ def test_retry_brings_back_the_whole_graph(queue: Queue, client: Client, outcome
     assert drain(client) == [root, second, third, join, born_failed]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("caller", ["client", "ops"])
 @pytest.mark.parametrize("shape", ["wide", "deep"])
 def test_retry_reaches_more_dependents_than_one_script_visits(
@@ -82,6 +83,7 @@ def test_dependents_keep_their_order(client: Client) -> None:
     assert drain(client) == [root, *children]
 
 
+@pytest.mark.costly
 def test_steps_get_past_any_number_of_jobs_that_stay_failed(queue: Queue, client: Client, ops: Ops) -> None:
     root, other = enqueue(client), enqueue(client)
     held = [job.job_id for job in client.create_many([{"kind": "k", "after": [root, other]}] * MANY)]
@@ -92,6 +94,7 @@ def test_steps_get_past_any_number_of_jobs_that_stay_failed(queue: Queue, client
     assert (result.dependents_retried, result.dependents_held_back) == (MANY, dict.fromkeys(held, "parent_failed"))
 
 
+@pytest.mark.costly
 def test_one_script_is_bounded_and_the_rest_follow_without_its_client(queue: Queue, client: Client, ops: Ops) -> None:
     root = enqueue(client)
     children = fan_out(client, root)
@@ -102,6 +105,7 @@ def test_one_script_is_bounded_and_the_rest_follow_without_its_client(queue: Que
     assert sorted(drain(client)) == sorted([root, *children, grandchild])
 
 
+@pytest.mark.costly
 def test_failure_that_is_still_spreading_stops_at_the_retry(queue: Queue, client: Client, ops: Ops) -> None:
     root = enqueue(client)
     fan_out(client, root)
@@ -199,6 +203,7 @@ def test_bulk_retry_takes_jobs_in_any_order(queue: Queue, client: Client, ops: O
     assert drain(client) == chain
 
 
+@pytest.mark.costly
 def test_command_retries_dependents_that_are_listed_before_their_parent(queue: Queue, client: Client, ops: Ops) -> None:
     root = enqueue(client)
     ops.cancel_many([*fan_out(client, root), root], "unwanted")

@@ -63,6 +63,7 @@ def count_finished(queue: Queue) -> tuple[int, int]:
     return counts["completed"], counts["failed"]
 
 
+@pytest.mark.costly
 def test_jobs_beyond_the_minimum_stay_while_there_is_room(unaudited: Queue) -> None:
     jobs = JobFactory(unaudited)
     finish_in_bulk(jobs, 700, "failed")
@@ -76,6 +77,7 @@ def test_jobs_beyond_the_minimum_stay_while_there_is_room(unaudited: Queue) -> N
     assert admin.doctor(unaudited.shampoo) == []
 
 
+@pytest.mark.costly
 def test_results_for_a_retry_or_an_open_batch_stay_only_while_there_is_room(queue: Queue) -> None:
     client = queue.principal("c", "p", conductor=True)
     queue.shampoo.ops.change_setting("keep_jobs", 0)
@@ -93,6 +95,7 @@ def test_results_for_a_retry_or_an_open_batch_stay_only_while_there_is_room(queu
         assert admin.doctor(queue.shampoo) == []
 
 
+@pytest.mark.costly
 def test_buffers_of_replicas_do_not_count_as_used(queue: Queue) -> None:
     finish_in_bulk(JobFactory(queue), 200, "failed")
     queue.command("CONFIG", "SET", "repl-backlog-size", "16kb", "repl-diskless-sync-delay", 0)
@@ -106,6 +109,7 @@ def test_buffers_of_replicas_do_not_count_as_used(queue: Queue) -> None:
         assert prune_jobs(queue) == 0
 
 
+@pytest.mark.costly
 def test_spare_completed_jobs_go_before_failed_ones(unaudited: Queue) -> None:
     jobs = JobFactory(unaudited)
     finish_in_bulk(jobs, 300, "failed")
@@ -115,6 +119,7 @@ def test_spare_completed_jobs_go_before_failed_ones(unaudited: Queue) -> None:
     assert count_finished(unaudited) == (1_600, 300)
 
 
+@pytest.mark.costly
 def test_retry_deletes_no_failed_job_for_room(unaudited: Queue) -> None:
     finish_in_bulk(JobFactory(unaudited), 400, "failed")
     set_share_used(unaudited, 0.65)
@@ -122,6 +127,7 @@ def test_retry_deletes_no_failed_job_for_room(unaudited: Queue) -> None:
     assert unaudited.shampoo.ops.status().jobs["queued"] == 400
 
 
+@pytest.mark.costly
 def test_count_that_was_set_is_a_maximum(queue: Queue) -> None:
     set_retention(queue, keep_failed=157)
     finish_in_bulk(JobFactory(queue), 200, "failed")
@@ -129,6 +135,7 @@ def test_count_that_was_set_is_a_maximum(queue: Queue) -> None:
     assert count_finished(queue) == (0, 157)
 
 
+@pytest.mark.costly
 def test_status_warns_if_the_room_covers_less_than_a_minute(unaudited: Queue) -> None:
     unaudited.stop_clock()
     set_share_used(unaudited, 0.35)
@@ -136,6 +143,7 @@ def test_status_warns_if_the_room_covers_less_than_a_minute(unaudited: Queue) ->
     assert unaudited.shampoo.ops.status().retention["keep_jobs_too_low"]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("size", "batch"), [(4_000, 1), (40_000, 1), (40_000, 25)])
 def test_jobs_beyond_the_minimum_give_way_to_new_work(unaudited: Queue, size: int, batch: int) -> None:
     jobs = JobFactory(unaudited)
@@ -146,6 +154,7 @@ def test_jobs_beyond_the_minimum_give_way_to_new_work(unaudited: Queue, size: in
     assert count_finished(unaudited) == (0, 157)
 
 
+@pytest.mark.costly
 def test_counts_and_sizes_shrink_but_ages_do_not(queue: Queue) -> None:
     assert limits(queue) == DEFAULTS | {
         "keep_jobs": 1_563,
@@ -157,12 +166,14 @@ def test_counts_and_sizes_shrink_but_ages_do_not(queue: Queue) -> None:
     }
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("command", ["CONFIG SET maxmemory 0", "CONFIG SET maxmemory 4gb", "ACL SETUSER default -info"])
 def test_defaults_stay_if_maxmemory_is_unset_large_or_hidden(queue: Queue, command: str) -> None:
     queue.command(*command.split())
     assert limits(queue) == DEFAULTS
 
 
+@pytest.mark.costly
 def test_only_a_default_limit_shrinks(queue: Queue) -> None:
     set_share_used(queue, 0.7)
     set_retention(queue, keep_failed=10_000)
@@ -185,6 +196,7 @@ def test_finished_jobs_do_not_fill_the_server(unaudited: Queue) -> None:
     assert admin.doctor(unaudited.shampoo) == []
 
 
+@pytest.mark.costly
 def test_large_jobs_displace_small_ones_as_fast_as_they_arrive(unaudited: Queue) -> None:
     jobs = JobFactory(unaudited)
     jobs.conductor.create_many([{"kind": "k", "project": "p"}] * 1_500)
@@ -194,6 +206,7 @@ def test_large_jobs_displace_small_ones_as_fast_as_they_arrive(unaudited: Queue)
         assert int(unaudited.command("HGET", unaudited.key("profile"), "completed_bytes")) < 5 * MIB
 
 
+@pytest.mark.costly
 def test_schedule_on_a_full_server_does_not_blame_the_workers(queue: Queue) -> None:
     clock = queue.stop_clock()
     client = JobFactory(queue).conductor
@@ -206,6 +219,7 @@ def test_schedule_on_a_full_server_does_not_blame_the_workers(queue: Queue) -> N
     assert client.schedules()[0]["status"] == "undeclared"
 
 
+@pytest.mark.costly
 def test_logs_shrink(queue: Queue) -> None:
     jobs = JobFactory(queue)
     job_ids = jobs.create(70)
@@ -215,6 +229,7 @@ def test_logs_shrink(queue: Queue) -> None:
     assert sum(has_log) == 64
 
 
+@pytest.mark.costly
 def test_events_that_outlast_the_history_shrink(unaudited: Queue) -> None:
     for count in range(2_000):
         set_retention(unaudited, max_jobs=count)
@@ -222,6 +237,7 @@ def test_events_that_outlast_the_history_shrink(unaudited: Queue) -> None:
     assert admin.doctor(unaudited.shampoo) == []
 
 
+@pytest.mark.costly
 def test_status_reports_the_excess_over_the_limits_in_effect(unaudited: Queue) -> None:
     unaudited.command("CONFIG", "SET", "maxmemory", 0)
     jobs = JobFactory(unaudited)
@@ -232,6 +248,7 @@ def test_status_reports_the_excess_over_the_limits_in_effect(unaudited: Queue) -
     assert Cli(unaudited).run("status").json["retention"]["over_limits"] == {"keep_jobs_bytes": 9 * MIB}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("settings", "is_too_large"),
     [
@@ -259,6 +276,7 @@ def test_doctor_warns_of_limits_that_do_not_fit(
         assert "do not fit" not in Cli(queue).run("doctor").err
 
 
+@pytest.mark.costly
 def test_doctor_warns_of_a_server_without_maxmemory(queue: Queue, tmp_path: Path) -> None:
     assert "no maxmemory" not in Cli(queue).run("doctor").err
     assert "no maxmemory" not in Cli(queue).run("doctor", "--url", f"embedded://{tmp_path}/embedded").err
@@ -270,6 +288,7 @@ def test_doctor_warns_of_a_server_without_maxmemory(queue: Queue, tmp_path: Path
     assert "no maxmemory" not in Cli(queue).run("doctor").err
 
 
+@pytest.mark.costly
 def test_doctor_warns_if_scripts_cannot_read_the_memory(queue: Queue) -> None:
     assert "denies INFO" not in Cli(queue).run("doctor").err
     queue.command("ACL", "SETUSER", "default", "-info")
@@ -282,6 +301,7 @@ def test_doctor_warns_if_scripts_cannot_read_the_memory(queue: Queue) -> None:
     )  # max_bytes does not stop a job that exists from saving
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("detail", ["frame\n" * 700, "<p>Bad gateway</p>" * 40], ids=["traceback", "response"])
 def test_details_are_not_stored_while_three_quarters_are_used(queue: Queue, detail: str) -> None:
     jobs = JobFactory(queue)
@@ -301,6 +321,7 @@ def test_details_are_not_stored_while_three_quarters_are_used(queue: Queue, deta
     assert "Redis was over 75% full" in jobs.worker.job(job_id).errors[0].detail
 
 
+@pytest.mark.costly
 def test_cancelled_jobs_of_a_batch_count_toward_the_limit_only_while_memory_is_short(unaudited: Queue) -> None:
     client = unaudited.principal("c", "p", conductor=True)
     batch_id, _ = fill(client, 300)

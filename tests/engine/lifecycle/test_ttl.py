@@ -104,6 +104,7 @@ def test_error_fails_the_job_at_once_if_its_retry_would_be_too_late(
     assert client.job(job_id).last_error == "ConnectionError: refused"
 
 
+@pytest.mark.costly
 def test_claim_checks_the_deadline_of_a_retry_that_no_step_has_reached(client: Client, clock: Clock) -> None:
     client.create_many([{"kind": "other", "ttl_seconds": 9}] * BACKLOG)
     job_id = enqueue(client)
@@ -255,6 +256,7 @@ def test_idle_worker_polls_at_the_deadline_and_runs_the_cleanup(queue: Queue, cl
     assert waiters.claims["w"].job_id == cleanup
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("options", [{}, {"group": "g"}])
 def test_claim_goes_past_more_overdue_jobs_than_one_step_fails(
     queue: Queue, client: Client, clock: Clock, options: dict[str, Any]
@@ -266,6 +268,7 @@ def test_claim_goes_past_more_overdue_jobs_than_one_step_fails(
     assert count_failed(queue) == BACKLOG
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("kinds", "project"), [(("k",), "q"), (("k", "l"), "q"), (("k", "l"), "")])
 def test_overdue_backlog_holds_up_no_other_queue(
     queue: Queue, client: Client, clock: Clock, kinds: tuple[str, ...], project: str

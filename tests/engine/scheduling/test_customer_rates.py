@@ -96,6 +96,7 @@ def test_only_customers_with_allowance_wake_a_worker(
     assert waiters.notifications("d") == 1
 
 
+@pytest.mark.costly
 def test_groups_are_found_behind_a_backlog_that_is_older_than_the_rate(queue: Queue, client: Client) -> None:
     add(client, 5, "plain")
     add(client, 3, "early", group="a")
@@ -167,6 +168,7 @@ def test_changed_rate_applies_at_once(
     assert drain(client).total() == allowed
 
 
+@pytest.mark.costly
 def test_removing_the_rate_reaches_every_group(queue: Queue, client: Client, clock: Clock) -> None:
     queue.shampoo.ops.rate_limit_kind("k", "1/h", per="group")
     client.create_many({"kind": "k", "project": "acme", "group": f"g{n // 2}"} for n in range(1200))
@@ -236,6 +238,7 @@ def test_unknown_scope_is_refused(queue: Queue) -> None:
         queue.shampoo.ops.rate_limit_kind("k", "1/h", per="customer")  # type: ignore[arg-type]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("per", ["group", "project"])
 @pytest.mark.parametrize("seed", range(3))
 def test_random_load_gets_exactly_what_the_rates_allow(

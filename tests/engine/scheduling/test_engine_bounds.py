@@ -125,6 +125,7 @@ def test_overdue_jobs_stay_claimable_if_the_clock_steps_back_during_a_burst(clie
     assert len(client.claim_many(120)) == 119
 
 
+@pytest.mark.costly
 def test_client_splits_a_batch_to_fit_the_limit_on_options(queue: Queue, client: Client) -> None:
     parents = queue.create(client, limit("after"))
     results = client.create_many([{"kind": "k", "after": parents}] * 11 + [{"kind": "k", "group": "😀" * 300}] * 70)

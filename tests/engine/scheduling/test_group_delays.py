@@ -113,6 +113,7 @@ def test_run_now_wakes_a_waiter(queue: Queue, boss: Client) -> None:
     assert waiters.notifications("idle") == 1
 
 
+@pytest.mark.costly
 def test_run_now_frees_more_kinds_than_one_step_handles(queue: Queue, boss: Client) -> None:
     delay_group(boss)
     job_ids = [enqueue(boss, f"kind{number}") for number in range(40)]

@@ -7,6 +7,8 @@ from shampoo_queue.operations.jobs.waiting import claim_or_register
 from tests.operations.waiters import Waiters
 from tests.support.queue import Queue
 
+pytestmark = pytest.mark.costly
+
 KINDS = tuple(f"{number:064}" for number in range(1_000))
 
 

@@ -101,6 +101,7 @@ def test_lowering_a_limit_keeps_running_jobs(queue: Queue, clock: Clock) -> None
     assert len(claim_all(conductor)) == 1
 
 
+@pytest.mark.costly
 def test_new_limit_counts_existing_leases_on_every_page_of_queues(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", "acme", "middle", "zenith", conductor=True)
     conductor.create_many({"kind": f"other-{n}", "project": "middle"} for n in range(510))
@@ -276,6 +277,7 @@ def test_delayed_release_frees_the_slot(queue: Queue, clock: Clock) -> None:
     assert conductor.job_claim().job_id == second
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("seed", [1, 2])
 def test_limit_holds_under_random_operations(queue: Queue, clock: Clock, seed: int) -> None:
 

@@ -53,6 +53,7 @@ def test_projects_are_served_round_robin(queue: Queue, clock: Clock) -> None:
     assert claim_ids(conductor, 20) == [*(jobs[1] for jobs in created[1:]), created[0][2]]
 
 
+@pytest.mark.costly
 def test_job_is_found_behind_hundreds_of_other_projects(queue: Queue, clock: Clock) -> None:
     others = [f"o{n}" for n in range(300)]
     conductor, worker = queue.principal("c", *PROJECTS, *others, conductor=True), queue.principal("w", *PROJECTS)
@@ -132,6 +133,7 @@ def run_random_claims(engine: Engine, seed: int, strangers: int) -> list[list[st
     return chunks
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("seed", "strangers"),
     [(1, 30), *(pytest.param(seed, 400, marks=pytest.mark.integration) for seed in range(1, 6))],

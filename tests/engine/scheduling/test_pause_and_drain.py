@@ -82,6 +82,7 @@ def test_pause_blocks_new_claims_but_lets_running_jobs_finish(
     assert claim_id(worker) == (third if what == "project" else second)
 
 
+@pytest.mark.costly
 def test_wildcard_skips_many_paused_projects(queue: Queue, clock: Clock) -> None:
     projects = [f"p{n:02}" for n in range(70)]
     conductor, star = queue.principal("c", *projects, conductor=True), queue.principal("s", "*")

@@ -32,6 +32,7 @@ def test_no_window_exceeds_the_rate(queue: Queue, client: Client, clock: Clock) 
     assert queue.command("ZCARD", queue.key("rate_log", "k")) == 3
 
 
+@pytest.mark.costly
 def test_blocked_kinds_hide_no_other_kind(queue: Queue, client: Client) -> None:
     for n in range(49):
         queue.shampoo.ops.rate_limit_kind(f"slow{n}", "1/h")
@@ -109,6 +110,7 @@ def test_doctor_restores_a_lost_rate(queue: Queue, client: Client) -> None:
     assert len(client.claim_many(10)) == 3
 
 
+@pytest.mark.costly
 def test_burst_worker_waits_for_the_rate(queue: Queue) -> None:
     queue.create(queue.principal("c", "acme", conductor=True), 3, project="acme")
     queue.shampoo.ops.rate_limit_kind("k", "2/s")

@@ -159,6 +159,7 @@ def test_plain_claim_does_not_subscribe_if_nothing_is_contested(queue: Queue) ->
     assert queue.contents() == before
 
 
+@pytest.mark.costly
 def test_rival_that_missed_its_reservation_gets_another_after_a_minute(queue: Queue, clock: Clock) -> None:
     queue.shampoo.ops.limit_kind("email", 1)
     rival, worker = queue.principal("rival", "acme"), queue.principal("worker", "globex")
@@ -191,6 +192,7 @@ def test_reservation_ends_although_the_rivals_jobs_keep_expiring(queue: Queue, c
     assert client.job_claim(kind="render")
 
 
+@pytest.mark.costly
 def test_stuck_rivals_idle_a_slot_a_third_of_the_time_at_most_and_each_gets_a_reservation(
     queue: Queue, clock: Clock
 ) -> None:

@@ -37,6 +37,7 @@ def test_kinds_of_equal_priority_take_turns(client: Client, count: int) -> None:
         assert Counter(kinds) == {"email": 2, "render": 2, "sync": 2}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("count", [1, 4])
 @pytest.mark.parametrize(
     ("project_count", "grants", "listed"),
@@ -102,6 +103,7 @@ def test_busy_workers_of_one_kind_do_not_delay_a_projects_other_kind(client: Cli
     assert worker_claim(client, ["render", "sync"]).projects == ["p0"]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("grants", [["*"], PROJECTS], ids=["star", "many grants"])
 def test_paused_projects_cost_a_claim_no_extra_call(queue: Queue, client: Client, grants: list[str]) -> None:
     kinds = [f"kind{n}" for n in range(10)]
@@ -111,6 +113,7 @@ def test_paused_projects_cost_a_claim_no_extra_call(queue: Queue, client: Client
     assert worker_claim(queue.principal("w", *grants), kinds).projects == [PROJECTS[-1]]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("grant", "expected"), [("last", ["last"]), ("*", ["last"]), ("other", [])])
 def test_claim_continues_past_the_work_bound(unaudited: Queue, grant: str, expected: list[str]) -> None:
     """Each of 100 groups was filled by a job of kind zip. Its markers in other kinds come first, to no avail."""

@@ -257,6 +257,7 @@ def test_polling_recovers_from_a_dead_waiter(queue: Queue, clock: Clock, conduct
     assert waiters.claims["alive"].job_id == job_id
 
 
+@pytest.mark.costly
 def test_one_job_wakes_one_of_many_waiters(queue: Queue, conductor: Client, waiters: Waiters) -> None:
     for n in range(200):
         assert waiters.waits("w", f"{n}", *(() if n % 2 else ("k", "l")))
@@ -266,6 +267,7 @@ def test_one_job_wakes_one_of_many_waiters(queue: Queue, conductor: Client, wait
     assert sum(waiters.notifications(f"{n}") for n in range(200)) == 1
 
 
+@pytest.mark.costly
 def test_batch_wakes_one_waiter_per_job(queue: Queue, conductor: Client, waiters: Waiters) -> None:
     for n in range(200):
         assert waiters.waits("w", f"{n}")
@@ -540,6 +542,7 @@ def test_timers_of_many_other_queues_cause_one_poll_per_second(conductor: Client
     assert waiters.wait("w", "one", "k") == "1000"
 
 
+@pytest.mark.costly
 def test_temporary_keys_stay_bounded_when_waiters_come_and_go(
     queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
 ) -> None:

@@ -54,6 +54,7 @@ def test_claim_quarantines_a_corrupt_job(
     assert conductor.job_claim().job_id == damaged
 
 
+@pytest.mark.costly
 def test_claim_skips_and_reports_many_corrupt_jobs(
     queue: Queue, clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -3,6 +3,8 @@
 from functools import cache
 from typing import Any
 
+import pytest
+
 from shampoo_queue.contract import limit
 from shampoo_queue.operations.calls.request_ids import slot_of
 from tests.contract.helpers import PROJECT, create_with_id
@@ -34,6 +36,7 @@ def test_records_have_a_ttl(queue: Queue) -> None:
     assert 50_000 < windows["abcd"] <= 60_000
 
 
+@pytest.mark.costly
 def test_full_bucket_evicts_its_oldest_record(queue: Queue, clock: Clock) -> None:
     conductor, maximum = queue.principal("c", PROJECT, conductor=True), limit("replay_bucket")
     ids = ids_in_one_bucket(maximum + 1)

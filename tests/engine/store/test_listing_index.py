@@ -32,6 +32,7 @@ def index_key(queue: Queue) -> str:
     return queue.key("listing")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("caller", "filters"),
     [
@@ -56,6 +57,7 @@ def test_other_jobs_add_nothing_to_the_cost(queue: Queue, caller: Caller, filter
     assert measure(queue, caller, **filters) == (found, cost)
 
 
+@pytest.mark.costly
 def test_hidden_jobs_of_the_same_kind_change_neither_cost_nor_cursor(queue: Queue) -> None:
     boss = add_principals(queue)["boss"]
     own = create(boss, 100, "a", "k")
@@ -93,11 +95,13 @@ def test_listings_match_the_stored_jobs_while_jobs_come_and_go(queue: Queue) -> 
         assert list_ids(queue, PROJECT_A, **filters) == visible
 
 
+@pytest.mark.costly
 def test_a_project_with_more_kinds_than_a_listing_merges_is_complete(queue: Queue) -> None:
     jobs = add_principals(queue)["boss"].create_many({"project": "a", "kind": f"k{n}"} for n in range(300))
     assert list_ids(queue, project="a") == [job.job_id for job in reversed(jobs)]
 
 
+@pytest.mark.costly
 def test_the_index_is_small_and_goes_with_the_last_job(queue: Queue) -> None:
     boss = add_principals(queue)["boss"]
     for _ in range(60):
@@ -109,6 +113,7 @@ def test_the_index_is_small_and_goes_with_the_last_job(queue: Queue) -> None:
     assert not queue.command("EXISTS", index_key(queue))
 
 
+@pytest.mark.costly
 def test_jobs_that_finished_out_of_order_leave_the_index(queue: Queue) -> None:
     boss = add_principals(queue)["boss"]
     create(boss, 190, "a", "k")
@@ -123,6 +128,7 @@ def test_jobs_that_finished_out_of_order_leave_the_index(queue: Queue) -> None:
     assert len(indexed) == 190 - len(order)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("damage", ["missing", "wrong type", "job removed", "job inserted"])
 def test_an_index_that_is_out_of_step_is_ignored_and_built_anew(unaudited: Queue, damage: str) -> None:
     queue, boss = unaudited, add_principals(unaudited)["boss"]
@@ -151,6 +157,7 @@ def test_an_index_that_is_out_of_step_is_ignored_and_built_anew(unaudited: Queue
     assert not [problem for problem in queue.problems() if "listing" in problem]
 
 
+@pytest.mark.costly
 def test_doctor_finds_a_job_that_the_index_lacks(queue: Queue) -> None:
     boss = add_principals(queue)["boss"]
     wanted = create(boss, 1, "a", "rare")

@@ -59,6 +59,7 @@ def test_save_rewrites_only_the_latest_names_and_a_later_run_gets_all(queue: Que
     assert not admin.doctor(queue.shampoo)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("is_step", [False, True])
 def test_entry_whose_names_do_not_fit_is_not_stored(queue: Queue, client: Client, is_step: bool) -> None:
     claim = client.job_claim()

@@ -110,6 +110,7 @@ def test_job_that_keeps_saving_has_not_changed_for_an_operator(queue: Queue, bos
     queue.shampoo.ops.cancel(claim.job_id, "stop", event=seen)
 
 
+@pytest.mark.costly
 def test_total_size_is_limited(unaudited: Queue) -> None:
     boss = unaudited.principal("boss", "", conductor=True)
     claim, large = start(boss), "x" * 1_040_000

@@ -3,6 +3,8 @@
 from functools import partial
 from typing import Any
 
+import pytest
+
 from shampoo_queue.client import Principal, Quorum, Task
 from shampoo_queue.contract import limit
 from tests.contract.helpers import PROJECT, last_event, quorum_with, rejected, unknown_ids
@@ -160,6 +162,7 @@ def test_participant_must_be_a_principal(queue: Queue) -> None:
     assert_no_op(queue, partial(registry.quorum_set_participant, participant=False), quorum_id, "nobody")
 
 
+@pytest.mark.costly
 def test_participants_are_limited(queue: Queue) -> None:
     registry, maximum = queue.shampoo.registry, limit("participants")
     names = [f"w{n}" for n in range(maximum + 1)]
@@ -192,6 +195,7 @@ def test_task_lifecycle(queue: Queue, clock: Clock) -> None:
     assert event == {"event": "task.closed", "entity_id": "t", "actor": "operator", "from": "live", "to": "closed"}
 
 
+@pytest.mark.costly
 def test_listing_spans_pages(queue: Queue) -> None:
     names = [f"t{n * 7919 % 1_000}" for n in range(205)]
     for name in names:
@@ -204,6 +208,7 @@ def test_empty_registry(queue: Queue) -> None:
     assert (registry.principals(), registry.quorums(), registry.tasks()) == ([], [], [])
 
 
+@pytest.mark.costly
 def test_invalid_names_are_rejected(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")

@@ -111,6 +111,7 @@ def test_reasons_of_cancellations_count_exactly() -> None:
     assert count_causes("ticket 41", "ticket 42", "for 'ann'", "for 'bob'", "for 'bob'", cancelled=True) == 4
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("unit", ["a", "A", "a.", "a-", "a@", "a_", "1.", "http/1.", "Error", " ", "'", "://", "host "])
 def test_finding_a_cause_takes_linear_time(unit: str) -> None:
     """Quadratic time would exceed the test's timeout."""

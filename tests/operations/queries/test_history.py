@@ -37,6 +37,7 @@ def test_events_are_paged_in_both_directions(queue: Queue) -> None:
         assert [event.id for event in all_events(queue, limit=size)] == expected[::-1]
 
 
+@pytest.mark.costly
 def test_event_filters(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     events = all_events(queue)
@@ -98,6 +99,7 @@ def trim_with_jobs(queue: Queue, clock: Clock) -> None:
     queue.create(queue.shampoo.client("c"), 600, project="p")
 
 
+@pytest.mark.costly
 def test_feed_is_the_journal_and_then_the_history(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", "p", conductor=True)
     queue.create(conductor, 3, project="p")  # events 3 to 5
@@ -119,6 +121,7 @@ def test_feed_is_the_journal_and_then_the_history(queue: Queue, clock: Clock) ->
     assert queue.shampoo.history(after=oldest - 1, limit=1)[0].missed is None
 
 
+@pytest.mark.costly
 def test_only_jobs_lose_their_events_to_job_traffic(queue: Queue, clock: Clock) -> None:
     conductor, registry = queue.principal("c", "p", conductor=True), queue.shampoo.registry
     quorum_id = registry.quorum_open("p", ["c"])
@@ -138,6 +141,7 @@ def test_only_jobs_lose_their_events_to_job_traffic(queue: Queue, clock: Clock) 
     assert queue.events(job_id) == ["job.claimed"]
 
 
+@pytest.mark.costly
 def test_event_before_searches_the_journal(queue: Queue, clock: Clock) -> None:
     queue.principal("c", "p", conductor=True)
     clock.advance(60)
@@ -159,6 +163,7 @@ def count_calls(queue: Queue, entity_id: str, after: int | None, limit: int) -> 
     return len(steps), [event.id for event in events]
 
 
+@pytest.mark.costly
 def test_page_of_an_entity_does_not_read_its_later_events(queue: Queue) -> None:
     change_limit(queue, "busy", 20)
     queue.shampoo.ops.limit_kind("other", 1)
@@ -172,6 +177,7 @@ def test_page_of_an_entity_does_not_read_its_later_events(queue: Queue) -> None:
         assert calls <= 2
 
 
+@pytest.mark.costly
 def test_page_of_an_entity_does_not_read_a_long_history_of_others(queue: Queue) -> None:
     add_principals(queue)["boss"].create_many([{"kind": "k", "project": "a"}] * 4_000)
     change_limit(queue, "late", 300)
@@ -180,6 +186,7 @@ def test_page_of_an_entity_does_not_read_a_long_history_of_others(queue: Queue) 
     assert calls <= 3
 
 
+@pytest.mark.costly
 def test_page_of_a_job_lacks_the_events_of_a_deleted_job_with_its_id(unaudited: Queue) -> None:
     queue = unaudited  # the audit takes all events with one ID for one job's
     boss = add_principals(queue)["boss"]

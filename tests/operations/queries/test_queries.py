@@ -70,6 +70,7 @@ def test_corrupt_job_has_status_damaged(unaudited: Queue, field: str, value: str
     assert shampoo.execute(count_jobs(PROJECT_A)).damaged is None
 
 
+@pytest.mark.costly
 def test_job_filters_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     stored = {job_id: job | {"status": expected_status(job, clock.now)} for job_id, job in stored_jobs(queue).items()}
@@ -130,6 +131,7 @@ def test_a_lease_on_any_listed_job_opens_its_lane(queue: Queue, held: str) -> No
     assert all(job.lane is None for job in queue.shampoo.execute(list_jobs(PROJECT_A, owner="all")).entries)
 
 
+@pytest.mark.costly
 def test_search_returns_a_short_page_at_its_deadline(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.operations.queries.paging.PAGE_SECONDS", 0)
     conductor = add_principals(queue)["boss"]
@@ -160,6 +162,7 @@ def test_paging_has_no_gaps_or_duplicates_while_jobs_change(queue: Queue) -> Non
     assert set(unchanged) <= set(listed) <= {*unchanged, *changing}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("status", "kinds"), [("failed", 300), ("exhausted", 1), ("exhausted", 300), ("delayed", 2)])
 def test_cursor_survives_removing_the_listed_jobs(unaudited: Queue, status: JobStatus, kinds: int) -> None:
     """The jobs of a batch have equal scores, and 300 kinds need two pages of queues."""
@@ -256,6 +259,7 @@ def test_cursor_outside_the_history_is_not_an_error(queue: Queue, cursor: str, e
 # Claims
 
 
+@pytest.mark.costly
 def test_claims_are_ordered_by_lease_expiry(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     stored = stored_jobs(queue)
@@ -290,6 +294,7 @@ def test_own_claims_are_found_behind_hidden_claims_and_queued_jobs(unaudited: Qu
 # Lanes
 
 
+@pytest.mark.costly
 def test_lanes_are_filtered_and_paged_newest_first(queue: Queue) -> None:
     conductor = add_principals(queue)["boss"]
     quorums = {project: queue.shampoo.registry.quorum_open(project) for project in PROJECTS}

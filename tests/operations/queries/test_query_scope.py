@@ -65,6 +65,7 @@ def test_revoked_token_is_unauthenticated(queue: Queue, name: str) -> None:
             queue.shampoo.execute(QUERIES[name](scope))
 
 
+@pytest.mark.costly
 def test_operator_with_a_token_is_limited_to_its_grants(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     credential = tokens.read(queue.shampoo.registry.issue_token("a", scope="ops:write").token)
@@ -82,6 +83,7 @@ def test_operator_with_a_token_is_limited_to_its_grants(queue: Queue, clock: Clo
         run(explain_claim(operator, "star"))
 
 
+@pytest.mark.costly
 def test_principal_sees_exactly_its_projects(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     run = queue.shampoo.execute

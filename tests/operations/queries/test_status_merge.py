@@ -61,12 +61,14 @@ def test_a_page_of_all_failed_jobs_does_not_visit_the_queues(unaudited: Queue) -
     assert [job.job_id for job in page.entries] == failed[:-6:-1]
 
 
+@pytest.mark.costly
 def test_a_limited_selection_has_the_latest_failures_of_all_queues(unaudited: Queue) -> None:
     failed = fail_jobs(unaudited.principal("a", "a", conductor=True), range(600), each=2)
     selection = unaudited.shampoo.execute(select_jobs(PROJECT_A, "retry", JobFilter(status="failed"), limit=700))
     assert list(selection.events) == failed[-700:]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("change", ["added", "removed"])
 def test_a_pass_lists_each_job_once_while_queues_come_and_go(unaudited: Queue, change: str) -> None:
     boss = unaudited.principal("a", "a", conductor=True)

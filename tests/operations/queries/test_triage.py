@@ -94,6 +94,7 @@ def test_jobs_that_changed_after_their_selection_are_left_alone(queue: Queue, bo
     assert ops.retry_many(failed.events).rejected == ((job_id, "job_changed"),)
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("clock")  # so that all are created in one millisecond
 def test_bulk_retry_requeues_jobs_in_the_order_of_their_creation(queue: Queue, boss: Client) -> None:
     job_ids = [job.job_id for job in boss.create_many([{"kind": "k", "project": "p", "max_attempts": 1}] * 120)]
@@ -113,6 +114,7 @@ def test_order_of_creation_is_told_only_of_visible_jobs(queue: Queue, boss: Clie
     assert (own > 0, others) == (True, [0, 0])
 
 
+@pytest.mark.costly
 def test_selection_finds_jobs_that_change_during_the_search(queue: Queue, boss: Client) -> None:
     queue.create(boss, 250, project="p")
 
@@ -151,6 +153,7 @@ def test_only_a_release_with_a_delay_is_retrying_and_only_until_it_is_due(
             clock.advance(5)
 
 
+@pytest.mark.costly
 def test_retrying_jobs_of_a_cause_run_now_in_the_order_that_they_failed(queue: Queue, boss: Client) -> None:
     ops = queue.shampoo.ops
     other_id, *job_ids = queue.create(boss, 121, project="p")

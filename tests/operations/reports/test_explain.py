@@ -345,6 +345,7 @@ def test_over_100_damaged_jobs_hide_a_claimable_one_until_quarantined(unaudited:
     assert ops.explain_claim("w").job_id == intact
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("index", [("ready", "p", "k"), ("kinds", "p"), ("rotation", ""), ("rotation", "k")])
 def test_job_missing_from_an_index_is_unindexed(scenario: Scenario, queue: Queue, index: tuple[str, ...]) -> None:
     queue.command("DEL", queue.key(*index))

@@ -41,6 +41,7 @@ def test_counts_match_the_stored_jobs_in_every_scope(queue: Queue, clock: Clock)
         assert not counts.partial
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("seed", range(3))
 def test_counts_stay_correct_under_random_operations(queue: Queue, clock: Clock, seed: int) -> None:
     rng, clients = random.Random(seed), add_principals(queue)
@@ -155,6 +156,7 @@ def test_wait_of_a_retried_job_starts_at_the_retry(queue: Queue, clock: Clock) -
     assert queue.shampoo.ops.status().oldest_seconds == 1
 
 
+@pytest.mark.costly
 def test_count_is_partial_if_groups_remain(unaudited: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.operations.reports.counts._MAX_GROUP_PAGES", 1)
     block_groups(unaudited, 501, "delayed")
@@ -171,6 +173,7 @@ def test_oldest_job_is_found_behind_a_higher_priority_in_its_group(queue: Queue,
     assert queue.shampoo.ops.status().oldest_seconds == 3
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("cause", ["full", "delayed"])
 def test_many_groups_do_not_hide_the_wait_of_another_queue(unaudited: Queue, cause: str) -> None:
     clock = unaudited.stop_clock()
@@ -182,6 +185,7 @@ def test_many_groups_do_not_hide_the_wait_of_another_queue(unaudited: Queue, cau
     assert status.jobs["queued"] == 1_202
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("field", ["project", "kind"])
 def test_only_a_thorough_count_passes_the_page_limit(
     unaudited: Queue, monkeypatch: pytest.MonkeyPatch, field: str
@@ -202,6 +206,7 @@ def test_only_a_thorough_count_passes_the_page_limit(
     assert count("star", thorough=True) == count("first", thorough=True) == (251, False)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
 def test_status_totals_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
     assert not queue.shampoo.ops.profile_exists()

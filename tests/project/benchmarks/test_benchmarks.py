@@ -150,6 +150,7 @@ def test_drain_has_the_median_and_range_of_the_ratios_within_each_round(page: Pa
     assert {"Docket", "30"} <= set(ElementTree.parse(tmp_path / "images/benchmarks.svg").getroot().itertext())
 
 
+@pytest.mark.costly
 def test_broken_peer_fails_the_benchmark(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(QUEUES, "broken", Queue("python -m missing_peer", "python -m missing_peer"))
     with pytest.raises(SystemExit, match="No module named missing_peer"):

@@ -4,6 +4,8 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
+import pytest
+
 from benchmarks.harness import Server, run_server
 from shampoo_queue import JobOutcome
 from tests.support.queue import Engine, Queue
@@ -81,6 +83,7 @@ def test_command_counts_are_fixed_and_independent_of_queue_size() -> None:
         assert count_commands(server, queue, quorum_id) == EXPECTED
 
 
+@pytest.mark.costly
 def test_job_outside_any_batch_costs_no_further_command() -> None:
     with run_server(valkey()) as server, closing(Queue(Engine("valkey", server.url, lambda: None))) as queue:
         queue.stop_clock()

@@ -109,6 +109,7 @@ def test_grafana_provisioning_matches_the_services() -> None:
     assert f"./grafana/shampoo.json:{directory}/shampoo.json:ro" in SERVICES["grafana"]["volumes"]
 
 
+@pytest.mark.costly
 def test_valkey_command_enables_the_password_and_aof(tmp_path: Path) -> None:
     (tmp_path / "password.conf").write_text("requirepass s3cret\n")
     local: dict[str, str | Path] = {

@@ -50,11 +50,13 @@ def run_example(example: doctest.DocTest, names: dict[str, Any]) -> None:
     assert result.failed == 0
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda example: example.name)
 def test_example(example: doctest.DocTest, names: dict[str, Any]) -> None:
     run_example(example, names)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("tool", ["job_claim", "job_complete", "job_release"])
 def test_example_leaves_a_waiting_email_job_alone(tool: str, names: dict[str, Any]) -> None:
     """A reader may paste the example beside real work, and `email` is the kind that the guides use."""

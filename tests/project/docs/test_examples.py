@@ -70,6 +70,7 @@ def test_tutorial(queue: Queue) -> None:
     assert queue.events(placeholders["LANE"])[-1] == "lane.merged"
 
 
+@pytest.mark.costly
 def test_tutorial_program_runs_twice(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
     page = "docs/tutorial-tools.md"
@@ -171,6 +172,7 @@ def import_example(name: str, source: str, monkeypatch: pytest.MonkeyPatch) -> M
     return module
 
 
+@pytest.mark.costly
 def test_testing_guide(monkeypatch: pytest.MonkeyPatch) -> None:
     import_example("shop", find_block("docs/how-to/app.md", "python", title="shop.py"), monkeypatch)
     for title in ("test_shop.py", "test_handler.py"):
@@ -225,6 +227,7 @@ def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -
         import_example("example", source, monkeypatch)
 
 
+@pytest.mark.costly
 def test_readme_core_example_runs_twice(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
     program = find_block("README.md", "python", heading="The nine tools")

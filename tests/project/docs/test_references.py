@@ -95,6 +95,7 @@ def test_pages_that_the_readme_links_to_need_no_site_build() -> None:
         assert site_only.findall(prose) == [], page
 
 
+@pytest.mark.costly
 def test_every_environment_variable_is_documented() -> None:
     source = "".join(path.read_text("utf-8") for path in (ROOT / "shampoo_queue").rglob("*.py"))
     variable = re.compile(r"\bSHAMPOO_[A-Z_]+")

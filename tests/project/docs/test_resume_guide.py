@@ -63,6 +63,7 @@ def test_agent_has_an_attempt_left_after_a_crash() -> None:
         assert handle.info().waiting_for == "approval"
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("answer,result", [(True, "words: 2, pages: 1"), (False, "rejected"), ("no", "rejected")])
 def test_documents_example_takes_true_and_false(tmp_path: Path, answer: Any, result: str) -> None:
     (tmp_path / "text").write_text("two words")
@@ -73,6 +74,7 @@ def test_documents_example_takes_true_and_false(tmp_path: Path, answer: Any, res
         assert handle.result() == result
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "failing,calls,status",
     [
@@ -105,6 +107,7 @@ def test_fallback_and_undo_call_each_function_once(failing: str, calls: str, sta
     assert called == calls.split()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("failures,draft", [(2, "first"), (3, "second")])
 def test_retries_come_before_the_fallback(failures: int, draft: str) -> None:
     _, fallback, retries = find_blocks(GUIDE, "python", heading="Handle a step's error")
@@ -180,6 +183,7 @@ def test_loop_with_a_cursor_shares_five_attempts_between_its_rows(rows: int, sta
     assert run_example(source, read_rows=read_rows, import_row=fail_once).status == status
 
 
+@pytest.mark.costly
 def test_timeout_of_receive_serves_as_a_sleep_that_outlasts_a_time_limit() -> None:
     app = App()
 
@@ -196,6 +200,7 @@ def test_timeout_of_receive_serves_as_a_sleep_that_outlasts_a_time_limit() -> No
         assert handle.info().status == "completed"
 
 
+@pytest.mark.costly
 def test_cancellation_reaches_a_batch_and_starts_the_clean_up_but_leaves_a_single_job() -> None:
     app, calls = App(), list[str]()
 
@@ -252,6 +257,7 @@ def replacing(old: str, new: str) -> Callable[[str], str]:
     return lambda source: source.replace(old, new, 1)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "heading,number,calls,spoil,refusal",
     [
@@ -303,6 +309,7 @@ class Order(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
 
 
+@pytest.mark.costly
 def test_transaction_belongs_inside_its_step(tmp_path: Path) -> None:
     engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
     Base.metadata.create_all(engine)
@@ -321,6 +328,7 @@ def test_alias_reads_the_old_field_and_the_new_one() -> None:
     assert [names["Quote"].model_validate({name: 30}).discount for name in ("rebate", "discount")] == [30, 30]
 
 
+@pytest.mark.costly
 def test_job_whose_every_step_fails_once_completes() -> None:
     calls: list[None] = []
 
@@ -333,6 +341,7 @@ def test_job_whose_every_step_fails_once_completes() -> None:
     assert (job.status, len(calls)) == ("completed", 40)
 
 
+@pytest.mark.costly
 def test_transaction_whose_step_was_not_stored_enqueues_once(tmp_path: Path) -> None:
     class Base(DeclarativeBase): ...
 

@@ -28,6 +28,7 @@ def test_fastapi_stores_a_document_with_its_job(tmp_path: Path, monkeypatch: pyt
         assert http.get("/reports/2").status_code == 404
 
 
+@pytest.mark.costly
 def test_flask_enqueues_after_the_commit_and_runs_the_job_in_an_app_context(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

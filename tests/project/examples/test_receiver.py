@@ -96,6 +96,7 @@ def test_idle_client_is_disconnected(port: int) -> None:
         assert client.recv(1) == b""
 
 
+@pytest.mark.costly
 def test_usage_is_printed_without_arguments() -> None:
     line = [sys.executable, "-m", "examples.receiver"]
     ran = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=60)

@@ -12,6 +12,8 @@ from tests.support.cli import Cli
 from tests.support.queue import Queue
 from tests.support.sentry import Sentry, run_sentry
 
+pytestmark = pytest.mark.costly
+
 # The SDK imports every framework that is installed, which would take seconds in each process.
 HIDDEN_PACKAGES = "aiohttp celery django fastapi flask httpx httpx2 mcp rq sqlalchemy starlette"
 

@@ -149,6 +149,7 @@ def test_algorithm_confusion_is_rejected(jwks_file: Path) -> None:
     assert verify_all(create_verifier(jwks_file), *forged) == [None] * len(forged)
 
 
+@pytest.mark.costly
 def test_keys_supplied_by_the_token_are_ignored(jwks_file: Path) -> None:
     evil = Key("evil", "RS256")
     with serve_jwks() as endpoint:
@@ -196,6 +197,7 @@ def test_malformed_token_is_rejected(jwks_file: Path) -> None:
     assert verify_all(create_verifier(jwks_file), *endless) == [None, None]
 
 
+@pytest.mark.costly
 @given(
     st.text(max_size=100)
     | st.builds(".".join, st.lists(st.binary(max_size=40).map(encode_segment), min_size=2, max_size=4))
@@ -407,6 +409,7 @@ def test_server_accepts_jwts_and_advertises_the_issuer(queue: Queue, jwks_file: 
     assert set(document["scopes_supported"]) == {"tools", "tools:read", "ops:read", "ops:write", "metrics"}
 
 
+@pytest.mark.costly
 def test_each_scope_adds_access(queue: Queue, jwks_file: Path) -> None:
     queue.principal("w")
     with RunningServer(queue.engine.url, verifier=create_verifier(jwks_file, profile=queue.profile)) as server:
@@ -422,6 +425,7 @@ def test_each_scope_adds_access(queue: Queue, jwks_file: Path) -> None:
             ) == statuses
 
 
+@pytest.mark.costly
 def test_server_is_not_ready_without_the_issuers_keys(queue: Queue, jwks_file: Path, tmp_path: Path) -> None:
     (tmp_path / "unsupported.json").write_bytes(key_set(KEYS["ES384"]))
     problem = "cannot load a usable key of the issuer"

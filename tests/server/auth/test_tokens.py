@@ -86,6 +86,7 @@ def test_token_of_an_invalid_principal_is_rejected(queue: Queue, clock: Clock, i
             run_as(queue, "token_check", str(parse_token(token)))
 
 
+@pytest.mark.costly
 def test_forged_credential_is_rejected(queue: Queue, clock: Clock) -> None:
     queue.principal("w", PROJECT)
     token, other = (queue.shampoo.registry.issue_token("w") for _ in range(2))
@@ -93,6 +94,7 @@ def test_forged_credential_is_rejected(queue: Queue, clock: Clock) -> None:
         assert_unauthenticated(queue, connect_with(queue, credential), str(credential))
 
 
+@pytest.mark.costly
 def test_client_id_cannot_impersonate_a_credential(queue: Queue, clock: Clock) -> None:
     queue.principal("w", PROJECT)
     token = queue.shampoo.registry.issue_token("w")

@@ -69,6 +69,7 @@ def test_malformed_lines_do_not_end_the_session() -> None:
     call_tool.assert_awaited_once_with("job_create", {"kind": "k", "payload": payload})
 
 
+@pytest.mark.costly
 def test_message_beyond_the_limit_is_skipped_whole() -> None:
     at_limit = encode("ping", 1).rjust(MAX_BODY_BYTES)
     responses = exchange(AsyncMock(), b" " * 2 * MAX_BODY_BYTES + encode("ping", 2) + at_limit)
@@ -96,6 +97,7 @@ raise SystemExit(main())
 """
 
 
+@pytest.mark.costly
 def test_piped_requests_all_get_responses_and_prints_go_to_stderr(queue: Queue) -> None:
     requests = HANDSHAKE + encode("tools/list", 1) + b"".join(map(encode_create, range(2, 22)))
     with start(queue, "--with-extensions", program=[sys.executable, "-c", WITH_STRAY_PRINT]) as process:

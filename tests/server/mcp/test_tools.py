@@ -48,6 +48,7 @@ async def test_tool_list_has_strict_schemas_and_hints(server: RunningServer, wor
             assert text in tool.description
 
 
+@pytest.mark.costly
 async def test_output_schemas_admit_results_and_errors(queue: Queue, worker: str) -> None:
     with RunningServer(queue.engine.url, extensions=True) as server:
         async with connect(server, worker) as client:
@@ -63,6 +64,7 @@ async def test_output_schemas_admit_results_and_errors(queue: Queue, worker: str
             assert set(tool.example_result) <= set(schemas[name].get("properties", ()))
 
 
+@pytest.mark.costly
 async def test_catalogue_examples_match_their_output_schemas(
     server: RunningServer, queue: Queue, conductor: str
 ) -> None:
@@ -91,6 +93,7 @@ async def test_catalogue_examples_match_their_output_schemas(
         await run_example("lane_merge", lane_id=lane_id)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("transport", "mode"),
     [
@@ -181,6 +184,7 @@ async def test_texts_survive_a_client_that_cuts_them_off(queue: Queue, conductor
         assert all(word in texts[name] for word in ("job_load", "waiting_for", "refusal")) == extensions
 
 
+@pytest.mark.costly
 async def test_agent_that_follows_the_instructions_resumes_and_sees_a_refusal(queue: Queue, conductor: str) -> None:
     boss = queue.shampoo.client("boss")
     queue.create(boss)
@@ -207,6 +211,7 @@ async def test_agent_that_follows_the_instructions_resumes_and_sees_a_refusal(qu
             assert (stored["values"], stored["messages"]) == ({"question": "Refund 40?"}, {"approval": False})
 
 
+@pytest.mark.costly
 async def test_extension_tools_work_when_enabled(queue: Queue, conductor: str) -> None:
     (job_id,) = queue.create(queue.shampoo.client("boss"))
     with RunningServer(queue.engine.url, extensions=True) as server:

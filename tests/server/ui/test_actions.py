@@ -100,6 +100,7 @@ def list_actions(browser: Browser, path: str) -> set[str]:
     return names | {attributes["value"] for tag, attributes in actions if tag == "button" and "value" in attributes}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("role, sees", [("owner", "own"), ("executor", "nothing"), ("conductor", "all")])
 def test_job_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn, role: str, sees: str) -> None:
     boss, other = queue.principal("boss", "p", conductor=True), queue.principal("other", "p")
@@ -145,6 +146,7 @@ def test_only_a_conductor_changes_the_priority_of_a_visible_job(queue: Queue, si
     assert boss.job_claim().job_id == urgent
 
 
+@pytest.mark.costly
 def test_lane_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn) -> None:
     boss = queue.principal("boss", "p", conductor=True)
     conductor = sign_in("conductor", "p")
@@ -215,6 +217,7 @@ def test_rejections_are_flashed(queue: Queue, ada: Browser, sign_in: SignIn) -> 
     )
 
 
+@pytest.mark.costly
 def test_lane_lifecycle(queue: Queue, ada: Browser) -> None:
     lane_id = create_lane(queue)
     path = f"/ui/lanes/{lane_id}"
@@ -316,6 +319,7 @@ def test_actions_reject_anonymous_users_and_other_sessions(
     assert queue.contents() == before
 
 
+@pytest.mark.costly
 def test_invalid_action_is_rejected(queue: Queue, ada: Browser) -> None:
     job_id = create_claimed_job(queue)
     for path in (f"/ui/jobs/{job_id}/explode", "/ui/lanes/x/explode", "/ui/lanes/x/state", "/ui/jobs/x/release"):
@@ -324,6 +328,7 @@ def test_invalid_action_is_rejected(queue: Queue, ada: Browser) -> None:
     assert ada.submit(f"/ui/jobs/{job_id}/fail", result_ref="x" * 3_000) == "Rejected: invalid argument."
 
 
+@pytest.mark.costly
 def test_flash_message_cannot_be_forged(queue: Queue, ada: Browser, sign_in: SignIn) -> None:
     job_id = create_claimed_job(queue)
     response = ada.post(f"/ui/jobs/{job_id}/release", fence=read_fence(ada, job_id))

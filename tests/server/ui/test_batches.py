@@ -54,6 +54,7 @@ def test_older_batches_are_on_the_next_page(ada: Browser, client: Client, monkey
     assert older in page and newer not in page
 
 
+@pytest.mark.costly
 def test_counts_lead_to_the_jobs_of_the_batch(ada: Browser, client: Client) -> None:
     fill(client, 2)
     finish(client, "completed", "failed")
@@ -259,6 +260,7 @@ def test_large_batch_is_cancelled_beside_busy_workers(unaudited: Queue, monkeypa
     assert (batch.status, batch.completed + batch.failed) == ("failed", 20_000) and batch.completed < len(started)
 
 
+@pytest.mark.costly
 def test_batch_and_each_job_name_who_cancelled_it(
     queue: Queue, ada: Browser, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -89,6 +89,7 @@ def test_board_filters_by_review_state(boss: Client, quorum: str, submitted: str
     assert link not in sign_in("bob", "p", scope="ops:read").get("/ui/lanes").text
 
 
+@pytest.mark.costly
 def test_review_filter_searches_beyond_a_column_and_says_where_it_stopped(
     boss: Client, quorum: str, submitted: str, sign_in: SignIn
 ) -> None:
@@ -115,6 +116,7 @@ def test_review_comment_becomes_a_note(
     assert [(note.author, note.key, note.text) for note in lane.notes] == [("ada", "", "Two\nlines")]
 
 
+@pytest.mark.costly
 def test_rejected_review_or_comment_writes_neither(queue: Queue, boss: Client, submitted: str, sign_in: SignIn) -> None:
     ada, star = sign_in("ada", "p"), sign_in("star", "*")
     path, event = f"/ui/lanes/{submitted}/review", get_version(queue, submitted)

@@ -75,6 +75,7 @@ def test_common_errors_are_listed(anonymous: Browser) -> None:
         assert ERRORS_BY_CODE[code].base_message in common
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "query, expected",
     [

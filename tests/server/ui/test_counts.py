@@ -74,6 +74,7 @@ def count_shown(browser: Browser, path: str) -> int:
     return sum(int(re.sub("<[^>]+>", "", cell)) for cell in cells)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "page", ["", "kinds", "kinds?kind=k", "workers", "batches", "batches/{}", "failures", "failures?batch={}"]
 )
@@ -82,6 +83,7 @@ def test_each_count_leads_to_as_many_jobs(ada: Browser, batch_id: str, page: str
     assert counts and [(count_shown(ada, address), address) for _, address in counts] == counts
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("batch_id")
 @pytest.mark.parametrize(
     ("page", "count"),
@@ -102,6 +104,7 @@ def test_page_of_a_cause_has_the_jobs_of_its_row(ada: Browser, page: str, count:
         assert set() < list_job_ids(ada, unescape(action)) <= list_job_ids(ada, cause)
 
 
+@pytest.mark.costly
 def test_job_that_is_stopping_is_counted_where_it_is_listed(ada: Browser, boss: Client) -> None:
     batch_id, _ = fill(boss, 3)
     boss.cancel(boss.job_claim().job_id)
@@ -135,6 +138,7 @@ def test_jobs_of_a_killed_worker_are_found_and_cancelled(clock: Clock, ada: Brow
     assert statuses(boss, *job_ids) == ["failed"] * 3
 
 
+@pytest.mark.costly
 def test_count_of_unserved_jobs_leaves_out_the_projects_that_are_served(
     queue: Queue, ada: Browser, boss: Client
 ) -> None:

@@ -57,6 +57,7 @@ def fail_gateways(boss: Client) -> tuple[list[str], list[str]]:
     return paypal, fail(boss, *(f"gateway 'stripe' unavailable for order {number}" for number in range(18, 40)))
 
 
+@pytest.mark.costly
 def test_errors_that_differ_only_in_numbers_are_one_message(queue: Queue, ada: Browser, boss: Client) -> None:
     paypal, stripe = fail_gateways(boss)
     cause = find_link(ada, "/ui/failures", "stripe")
@@ -92,6 +93,7 @@ def test_messages_ignore_ids_even_in_quotes(queue: Queue, boss: Client, first: s
     assert [group.message_count for group in queue.shampoo.ops.failures().groups] == [count]
 
 
+@pytest.mark.costly
 def test_confirmation_and_list_name_a_message_by_its_text(ada: Browser, boss: Client) -> None:
     fail_gateways(boss)
     cause = find_link(ada, "/ui/failures", "stripe")
@@ -116,6 +118,7 @@ def test_message_selects_no_job_of_another_cause(queue: Queue, boss: Client) -> 
     assert list(queue.shampoo.execute(triage.select_jobs(boss.caller, "retry", where)).events) == [job_id]
 
 
+@pytest.mark.costly
 def test_row_of_a_search_retries_only_the_jobs_that_it_counts(ada: Browser, boss: Client) -> None:
     paypal, stripe = fail_gateways(boss)
     cause = find_link(ada, "/ui/jobs?search=paypal", "paypal")
@@ -129,6 +132,7 @@ def test_search_groups_an_error_that_is_older_than_the_limit(queue: Queue, boss:
     assert ([group.count for group in failures.groups], failures.partial) == ([1], False)
 
 
+@pytest.mark.costly
 def test_search_goes_on_with_the_errors_that_it_has_not_read(
     ada: Browser, boss: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -164,6 +168,7 @@ def test_all_jobs_of_a_cause_are_listed(ada: Browser, boss: Client, monkeypatch:
     assert sorted(listed) == sorted(job_ids)
 
 
+@pytest.mark.costly
 def test_search_finds_the_oldest_failure_of_a_cause(ada: Browser, boss: Client, sign_in: SignIn) -> None:
     oldest, *_ = fail(boss, *(f"declined for order ORD-{number}" for number in range(100, 125)))
     path = "/ui/jobs?search=ord-100"
@@ -173,6 +178,7 @@ def test_search_finds_the_oldest_failure_of_a_cause(ada: Browser, boss: Client, 
     assert "No jobs found" in ada.get("/ui/bulk/retry?search=ord-100").text
 
 
+@pytest.mark.costly
 def test_second_search_for_a_new_priority_finds_the_other_jobs(
     ada: Browser, boss: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

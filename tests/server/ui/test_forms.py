@@ -202,6 +202,7 @@ def test_every_form_is_among_those_tested(queue: Queue, ada: Browser, subjects: 
     assert +Counter(by_hand) == {"_macros.html": 1, "_base.html": 1, "sign_in.html": 2}, "use the macro `form`"
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("name", SUBJECTS)
 def test_form_acts_once_when_two_replicas_get_it_and_when_it_is_reloaded(
     queue: Queue, ada: Browser, subjects: Subjects, server: RunningServer, replica: RunningServer, name: str
@@ -222,6 +223,7 @@ def test_form_acts_once_when_two_replicas_get_it_and_when_it_is_reloaded(
 
 
 # The other pages' forms name exactly what they change, whatever has happened to it since.
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "name",
     [name for name in SUBJECTS if name not in ("kind", "schedule", "principals", "bulk_cancel", "bulk_prioritize")],
@@ -243,6 +245,7 @@ def test_outdated_form_changes_nothing_and_keeps_what_was_typed(
             assert all(is_kept(response, form, field) for field in form.fields), form
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("name", [name for name in SUBJECTS if name != "principals"])
 def test_form_that_is_refused_during_a_pause_says_why_and_keeps_what_was_typed(
     queue: Queue, ada: Browser, subjects: Subjects, replica: RunningServer, name: str
@@ -299,6 +302,7 @@ def test_only_the_newest_outcomes_are_kept(ada: Browser, monkeypatch: pytest.Mon
     assert ["Kind paused" in ada.follow(post).text for post in posts] == [False, True, True]
 
 
+@pytest.mark.costly
 def test_repeat_of_a_form_that_was_interrupted_says_so(
     ada: Browser, subjects: Subjects, monkeypatch: pytest.MonkeyPatch
 ) -> None:

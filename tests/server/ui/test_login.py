@@ -48,6 +48,7 @@ def test_ops_token_signs_in_and_out(queue: Queue, anonymous: Browser, scope: Tok
     assert anonymous.get("/ui").status_code == 303
 
 
+@pytest.mark.costly
 def test_redis_stores_neither_token_nor_cookie(queue: Queue, anonymous: Browser) -> None:
     token = issue_token(queue, "ops:read")
     anonymous.post("/ui/sign-in", token=token)
@@ -69,6 +70,7 @@ def test_sign_out_invalidates_copies_of_the_cookie(sign_in: SignIn) -> None:
     assert ada.get("/ui").status_code == 303
 
 
+@pytest.mark.costly
 def test_dashboards_of_two_queues_on_one_host_both_stay_signed_in(
     queue: Queue, anonymous: Browser, tmp_path: Path
 ) -> None:

@@ -82,6 +82,7 @@ def test_each_entry_can_be_read_whole_but_for_its_credentials(boss: Client, sign
     assert sign_in("eve", "other").get(f"{path}/saved").status_code == 404
 
 
+@pytest.mark.costly
 def test_earlier_entries_have_a_page_of_their_own(boss: Client, sign_in: SignIn) -> None:
     path = f"/ui/jobs/{ask(boss, steps={f'page {n}': f'text {n}.' for n in range(101)})}"
     ada = sign_in("ada", "p")

@@ -45,6 +45,7 @@ def test_retrying_a_cause_affects_only_the_confirmed_jobs(queue: Queue, boss: Cl
     assert "2 jobs skipped: job has changed" in ada.follow(ada.post("/ui/bulk/retry", **other_tab)).text
 
 
+@pytest.mark.costly
 def test_retrying_jobs_of_a_cause_are_run_now(queue: Queue, boss: Client, sign_in: SignIn) -> None:
     ada, eve = sign_in("ada", "p"), sign_in("eve", "q")
     fail_job(boss)
@@ -137,6 +138,7 @@ def test_retry_reports_the_dependents(boss: Client, sign_in: SignIn, in_bulk: bo
     assert f"Job {other[:8]} has failed or was cancelled; " in refusal
 
 
+@pytest.mark.costly
 def test_bulk_cancellation_without_a_reason_is_one_cause_of_its_own(
     queue: Queue, boss: Client, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -150,6 +152,7 @@ def test_bulk_cancellation_without_a_reason_is_one_cause_of_its_own(
     assert [group.count for group in groups] == [101, 1]
 
 
+@pytest.mark.costly
 def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.server.ui.pages.bulk._BULK_JOBS", 100)
     monkeypatch.setattr(triage, "group_failures", partial(triage.group_failures, limit=10))
@@ -193,6 +196,7 @@ def test_kind_is_paused_and_resumed(queue: Queue, sign_in: SignIn) -> None:
         assert queue.shampoo.ops.controls()["paused_kinds"] == paused
 
 
+@pytest.mark.costly
 def test_job_page_shows_attempts_progress_and_result(boss: Client, sign_in: SignIn) -> None:
     ada, job_id = sign_in("ada", "p"), boss.enqueue(kind="k", project="p").job_id
     path = ada.get(f"/ui/jobs?id=+{job_id.upper()}").headers["location"]
@@ -283,6 +287,7 @@ def test_events_are_labeled_by_what_happened(queue: Queue, boss: Client, sign_in
         assert "merged" not in text and "reviewed" not in text
 
 
+@pytest.mark.costly
 def test_schedule_is_paused_and_resumed_by_a_conductor_who_sees_it(boss: Client, sign_in: SignIn) -> None:
     boss.add_schedule("s", "0 0 1 1 *", project="p")
     ada = sign_in("ada", "*")

@@ -36,6 +36,7 @@ def test_invalid_filter_shows_an_error(sign_in: SignIn, query: str) -> None:
     assert "invalid argument" in check_page(response).text
 
 
+@pytest.mark.costly
 def test_empty_page_links_to_older_results(queue: Queue, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch) -> None:
     ada, boss = sign_in("ada", "p"), queue.principal("boss", "p", conductor=True)
     (rare,) = queue.create(boss, 1, kind="rare", project="p")
@@ -52,6 +53,7 @@ def test_empty_page_links_to_older_results(queue: Queue, sign_in: SignIn, monkey
     assert pages > 0
 
 
+@pytest.mark.costly
 def test_job_page_says_when_its_earlier_events_are_gone(queue: Queue, sign_in: SignIn) -> None:
     ada, boss = sign_in("ada", "p"), queue.principal("boss", "p", conductor=True)
     queue.shampoo.ops.change_setting("keep_history", 10)
@@ -93,6 +95,7 @@ def test_lane_board_is_capped_and_filterable(queue: Queue, sign_in: SignIn) -> N
     assert alone in listed and len(listed) == 101
 
 
+@pytest.mark.costly
 def test_job_history_is_paginated(queue: Queue, sign_in: SignIn) -> None:
     ada = sign_in("ada", "p")
     boss, worker = queue.principal("boss", "p", conductor=True), queue.principal("worker", "p")
@@ -112,6 +115,7 @@ def test_job_history_is_paginated(queue: Queue, sign_in: SignIn) -> None:
     assert (seen, pages) == (len(queue.shampoo.history(job_id, limit=1_000)), 2)
 
 
+@pytest.mark.costly
 def test_principals_and_tokens_are_paginated(queue: Queue, sign_in: SignIn) -> None:
     ada = sign_in("ada", "*")
     registry = queue.shampoo.registry

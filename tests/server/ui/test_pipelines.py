@@ -74,6 +74,7 @@ def test_neither_names_the_other_to_who_sees_only_one(client: Client, bob: Brows
     assert claim.job_id not in eve.send(eve.find_form(f"/ui/jobs/{child}", "Retry")).text
 
 
+@pytest.mark.costly
 def test_cancellation_names_its_author_and_job_on_every_level(queue: Queue, client: Client, bob: Browser) -> None:
     job_id, batch_id = start(client, 1)
     child = client.job_claim(kind="k")

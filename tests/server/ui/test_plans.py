@@ -117,6 +117,7 @@ def test_late_comment_does_not_undo_a_request_for_changes(boss: Client, quorum: 
     assert (lane.review_state, lane.notes[-1].key, lane.notes[-1].text) == ("changes_requested", "", "Add a test")
 
 
+@pytest.mark.costly
 def test_cancelled_lane_asks_for_no_review(boss: Client, quorum: str, sign_in: SignIn) -> None:
     lane_id = add_task(boss, quorum, "api", Status("review", "1", "waiting for a person"))
     submit_change(boss, lane_id)

@@ -58,6 +58,7 @@ def test_start_of_a_long_entry_is_masked_without_decoding(boss: Client, ada: Bro
     assert MASKED in check_page(ada.get(find_link(ada, path, "Read all"))).text
 
 
+@pytest.mark.costly
 def test_text_as_stored_goes_only_to_those_who_may_answer(boss: Client, ada: Browser, sign_in: SignIn) -> None:
     job_id = ask(boss, steps={"a&b": LETTER}, values={"other": "token=hunter2"})
     path = f"/ui/jobs/{job_id}"
@@ -85,6 +86,7 @@ def test_decoded_text_stays_text(queue: Queue, boss: Client, ada: Browser) -> No
     assert not re.search("\u202e|\x1b\\[2J", shown) and '| "amount": 1\n' in plain(shown)
 
 
+@pytest.mark.costly
 def test_inbox_has_its_total(boss: Client, ada: Browser) -> None:
     for number in range(53):
         ask(boss, "approval" if number else "finance", kind="invoice" if number == 1 else "k")
@@ -97,6 +99,7 @@ def test_inbox_has_its_total(boss: Client, ada: Browser) -> None:
     assert "3 of 53 jobs" in check_page(ada.get(find_link(ada, "/ui/inbox", "Later"))).text
 
 
+@pytest.mark.costly
 def test_next_job_is_that_of_the_same_filter(boss: Client, ada: Browser, clock: Clock) -> None:
     job_ids = []
     for name in ("approval", "finance", "approval", "approval", "approval"):

@@ -96,6 +96,7 @@ def test_principals_with_equal_grants_share_a_refresh(queue: Queue, sign_in: Sig
     assert not SCANS & set(spy.queries)
 
 
+@pytest.mark.costly
 def test_a_refresh_is_at_most_two_seconds_behind_and_a_load_never(sign_in: SignIn, spy: Spy, shop: Client) -> None:
     ann = sign_in("ann", "a")
     assert read_kinds(ann) == {"invoice"}
@@ -107,6 +108,7 @@ def test_a_refresh_is_at_most_two_seconds_behind_and_a_load_never(sign_in: SignI
     assert read_kinds(ann, "/ui/kinds") == read_kinds(ann) == {"invoice", "second", "third"}
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("shop")
 def test_other_grants_and_profiles_share_nothing(engine: Engine, server: RunningServer, sign_in: SignIn) -> None:
     assert read_kinds(sign_in("ann", "a", "b")) == {"invoice", "payroll"}
@@ -117,12 +119,14 @@ def test_other_grants_and_profiles_share_nothing(engine: Engine, server: Running
         assert read_kinds(namesake) == set()
 
 
+@pytest.mark.costly
 def test_principals_without_grants_share_nothing(sign_in: SignIn, spy: Spy) -> None:
     for name in ("ann", "bob"):
         sign_in(name).get("/ui/workers?part=live")
     assert spy.queries.count("list_workers") == 2
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("shop")
 def test_a_revocation_applies_to_the_next_refresh(queue: Queue, sign_in: SignIn) -> None:
     ann = sign_in("ann", "a", "b")
@@ -134,6 +138,7 @@ def test_a_revocation_applies_to_the_next_refresh(queue: Queue, sign_in: SignIn)
     assert ann.get(REFRESH).status_code == 401
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("shop")
 def test_a_grant_that_is_held_only_during_a_count_reaches_nobody(queue: Queue, sign_in: SignIn, spy: Spy) -> None:
     ann, bob = sign_in("ann", "a"), sign_in("bob", "a")
@@ -142,6 +147,7 @@ def test_a_grant_that_is_held_only_during_a_count_reaches_nobody(queue: Queue, s
     assert read_kinds(ann) == read_kinds(bob) == {"invoice"}
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("shop")
 def test_a_form_shows_in_the_next_refresh_on_another_replica(engine: Engine, sign_in: SignIn) -> None:
     ann = sign_in("ann", "*")
@@ -152,6 +158,7 @@ def test_a_form_shows_in_the_next_refresh_on_another_replica(engine: Engine, sig
         assert "Resume" in second_tab.get(REFRESH).text
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("shop")
 @pytest.mark.parametrize(
     ("path", "error", "counts"),
@@ -183,6 +190,7 @@ def test_requests_that_arrive_during_a_count_share_one(
     assert spy.queries.count("count_jobs") == counts
 
 
+@pytest.mark.costly
 def test_only_the_latest_results_are_kept(sign_in: SignIn, spy: Spy) -> None:
     ann = sign_in("ann", "a")
     for number in (*range(shared_queries.MAX_RESULTS + 1), 0):

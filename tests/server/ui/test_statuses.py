@@ -101,6 +101,7 @@ def test_tenant_learns_only_of_its_own_pauses(queue: Queue, boss: Client, sign_i
 # Workers
 
 
+@pytest.mark.costly
 def test_crashed_worker_is_silent_wherever_its_jobs_are_shown(
     queue: Queue, clock: Clock, boss: Client, worker: Client, viewer: Browser
 ) -> None:
@@ -151,6 +152,7 @@ def test_counts_of_the_overview_lead_to_their_jobs(queue: Queue, boss: Client, v
         assert f"/ui/jobs/{job_id}" in list_links(viewer, link, "/ui/jobs/")
 
 
+@pytest.mark.costly
 def test_cause_leads_to_the_jobs_that_it_does_not_show(queue: Queue, boss: Client, viewer: Browser) -> None:
     job_ids = queue.create(boss, 21, project="p")
     queue.shampoo.ops.cancel_many(job_ids, "oops")

@@ -34,6 +34,7 @@ def test_all_pages_render_for_a_busy_queue(queue: Queue, anonymous: Browser) -> 
         check_page(response)
 
 
+@pytest.mark.costly
 def test_all_pages_render_for_an_empty_queue(queue: Queue, sign_in: SignIn) -> None:
     for star in (True, False):
         browser = sign_in(f"ada{star}", *(["*"] if star else []), scope="ops:read")
@@ -43,6 +44,7 @@ def test_all_pages_render_for_an_empty_queue(queue: Queue, sign_in: SignIn) -> N
             check_page(response)
 
 
+@pytest.mark.costly
 def test_untrusted_text_is_escaped_on_every_page(queue: Queue, sign_in: SignIn) -> None:
     ada = sign_in("ada", "*", scope="ops:write")
     registry = queue.shampoo.registry
@@ -100,6 +102,7 @@ def test_long_payload_is_truncated(queue: Queue, sign_in: SignIn) -> None:
     assert '<p class="placeholder">none</p>' in ada.get(f"/ui/jobs/{empty}").text
 
 
+@pytest.mark.costly
 def test_inaccessible_entry_looks_like_a_missing_one(queue: Queue, sign_in: SignIn) -> None:
     boss = queue.principal("boss", "secret", conductor=True)
     job_id = boss.job_create(kind="hush", project="secret", payload="psst").job_id
@@ -267,6 +270,7 @@ def test_job_page_marks_the_parents_that_have_ended(queue: Queue, sign_in: SignI
     assert f"{waiting}</a><br>" in text
 
 
+@pytest.mark.costly
 def test_refreshes_support_conditional_requests(queue: Queue, sign_in: SignIn) -> None:
     ada = sign_in("ada", "*", "p")
     boss = queue.principal("boss", "p", conductor=True)
@@ -342,6 +346,7 @@ def test_static_files_support_conditional_requests(sign_in: SignIn, anonymous: B
         assert ada.get(f"/ui/static/{name}").status_code == 404
 
 
+@pytest.mark.costly
 def test_internal_error_page_hides_the_cause(queue: Queue, sign_in: SignIn) -> None:
     ada = sign_in("ada", "*")
     history, backup = queue.key("history"), queue.key("profile") + "-aside"

@@ -43,6 +43,7 @@ def test_one_rotation_serves_every_project(queue: Queue, kind: str | None) -> No
     assert [harness.model.jobs[claim["job_id"]].project for claim in claims] == PROJECTS
 
 
+@pytest.mark.costly
 def test_group_with_many_kinds_stays_in_order(queue: Queue) -> None:
     harness = Workload(queue, 2).harness
     jobs = [{"kind": f"k{n:02}", "project": "", "group": "g"} for n in reversed(range(40))]

@@ -16,6 +16,8 @@ from tests.system.model.lanes import REVIEWS, STATES
 from tests.system.model.model import IDEMPOTENCY_WINDOW_MS, Model
 from tests.system.model.registry import Fields
 
+pytestmark = pytest.mark.costly
+
 LEASE_MS = 10_000
 LEASE: Fields = {"lease_seconds": LEASE_MS // 1000}
 CLIENTS = ("conductor", "worker")

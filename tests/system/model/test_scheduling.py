@@ -41,6 +41,7 @@ SITUATIONS = {
 MIN_ROUNDS, MAX_ROUNDS, STEPS_PER_ROUND = 2, 20, 500
 
 
+@pytest.mark.costly
 def test_short_run_of_combined_features_matches_the_model(queue: Queue) -> None:
     workload = SchedulingWorkload(queue, project_count=2)
     for _ in range(250):

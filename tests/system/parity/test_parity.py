@@ -67,6 +67,7 @@ def test_scenario_has_the_same_results_and_effects(open_interface: OpenInterface
     assert record(open_interface(name), SCENARIO) == record(open_interface("python"), SCENARIO)
 
 
+@pytest.mark.costly
 def test_scenario_covers_every_tool_and_matches_the_result_schemas(open_interface: OpenInterface) -> None:
     interface = open_interface("python")
     for case, outcome in zip(SCENARIO, run_cases(interface, populate(interface), SCENARIO), strict=True):

@@ -173,6 +173,7 @@ def compare_costs(full: World, empty: World, steps: int, exempt: tuple[str, ...]
         assert missing in (hidden, with_dummy_read) or call.tool in exempt, f"cost differs: {call}"
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("steps", [30, pytest.param(200, marks=pytest.mark.integration)])
 def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds, steps: int) -> None:
     scans = ("job_list", "queue_status")  # they filter a profile-wide index
@@ -192,12 +193,14 @@ def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds, st
     compare_costs(*worlds, steps, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
 
 
+@pytest.mark.costly
 def test_lane_of_another_quorum_costs_as_much_as_a_missing_one(worlds: Worlds) -> None:
     call = Call("member", "lane_get", {"lane_id": "$hidden lane 5"})  # in a project that the caller has a grant for
     hidden, missing = (measure_cost(world, call)["zrange"] for world in worlds)
     assert missing == hidden == 1
 
 
+@pytest.mark.costly
 def test_missing_entry_is_padded_with_a_dummy_read(worlds: Worlds) -> None:
     """Reading a missing hash is faster than reading a hidden one, so the scripts make up the difference."""
     for call in (

@@ -212,6 +212,7 @@ def list_oversized_bodies(name: str) -> Iterator[tuple[str, Any]]:
             yield path, {"arguments": {"name": name, "arguments": {**tool.example, argument: long}}}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("name", [*OPERATIONS, *BY_NAME])
 def test_oversized_argument_never_reaches_redis(server: RunningServer, queue: Queue, name: str) -> None:
     def count_received_bytes() -> int:
@@ -233,6 +234,7 @@ def test_oversized_argument_never_reaches_redis(server: RunningServer, queue: Qu
     assert not problems, "\n".join(problems)
 
 
+@pytest.mark.costly
 def test_scripts_do_not_cache_long_text(queue: Queue) -> None:
     def read_lua_bytes() -> int:
         return int(queue.shampoo.execute(read_info("memory"))["used_memory_vm_total"])
@@ -270,6 +272,7 @@ def test_huge_traceback_is_cut_before_its_frames_are_read(server: RunningServer,
     assert client.job(claim.job_id).errors[0].detail.endswith("ValueError: last")
 
 
+@pytest.mark.costly
 def test_every_operation_checks_the_token_and_its_scope(server: RunningServer, queue: Queue) -> None:
     requests = build_requests()
     assert requests.keys() == OPERATIONS.keys()
@@ -281,6 +284,7 @@ def test_every_operation_checks_the_token_and_its_scope(server: RunningServer, q
         assert (post(server, reader, name, arguments).status == 403) == (name not in READS), name
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("conductor", [False, True])
 @pytest.mark.usefixtures("clock")
 def test_hidden_entries_look_missing_and_stay_unchanged(server: RunningServer, queue: Queue, conductor: bool) -> None:

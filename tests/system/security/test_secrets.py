@@ -32,6 +32,7 @@ SCALARS = st.none() | st.booleans() | st.integers() | st.text() | st.just(f"whse
 deterministic = settings(derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 
 
+@pytest.mark.costly
 @deterministic
 @given(st.sampled_from(REMOTE_SCHEMES), JUNK, JUNK, JUNK, st.sampled_from(QUERIES))
 def test_malformed_url_does_not_reveal_its_password(scheme: str, user: str, hosts: str, path: str, query: str) -> None:
@@ -59,6 +60,7 @@ def test_password_is_masked_on_both_sides_of_a_reserved_character(template: str,
     assert SECRET not in mask_credentials(url)
 
 
+@pytest.mark.costly
 @deterministic
 @given(st.recursive(SCALARS, st.lists, max_leaves=4))
 def test_malformed_signing_secrets_are_not_echoed(secrets: Any) -> None:

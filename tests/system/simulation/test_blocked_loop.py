@@ -18,6 +18,8 @@ from tests.system.simulation.scenario import Deployment, JobPlan, Kind, Scenario
 from tests.system.simulation.server import Server, copy_scripts
 from tests.worker.handlers import handle, handle_async
 
+pytestmark = pytest.mark.costly
+
 HANDLERS = {"fetch": Handler("fetch", handle_async), "mail": Handler("mail", handle)}
 BLOCKED_AT = 1200  # in the middle of the first backlog
 UNBLOCKED_AT = 13_000  # between two polls

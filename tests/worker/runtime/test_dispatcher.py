@@ -96,6 +96,7 @@ def test_full_worker_leaves_new_jobs_to_another(harness: Harness, gate: Gate) ->
             assert harness.wait(harness.create()).attempts == 1
 
 
+@pytest.mark.costly
 def test_workers_do_not_spin_on_a_kind_at_its_server_side_limit(harness: Harness, gate: Gate) -> None:
     harness.queue.shampoo.ops.limit_kind("k", 2)
     jobs = harness.create_many(6, "wait", gate.path)
@@ -109,6 +110,7 @@ def test_workers_do_not_spin_on_a_kind_at_its_server_side_limit(harness: Harness
         assert {harness.wait(job_id).state for job_id in jobs} == {"completed"}
 
 
+@pytest.mark.costly
 def test_idle_worker_does_not_poll(harness: Harness) -> None:
     with harness.run(make_worker()):
         harness.await_idle()
@@ -117,6 +119,7 @@ def test_idle_worker_does_not_poll(harness: Harness) -> None:
         assert harness.script_calls() - before <= 2
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("args", [["kind", "k"], ["principal", "w"], ["project", "p"]])
 def test_idle_worker_respects_a_pause_and_resumes(harness: Harness, args: list[Any]) -> None:
     with harness.run(make_worker()):
@@ -150,6 +153,7 @@ def test_running_jobs_block_neither_the_next_job_nor_another_kind(harness: Harne
         gate.open()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("concurrency", [1, None])
 def test_worker_never_claims_without_a_free_slot(harness: Harness, concurrency: int | None) -> None:
     worker = Worker(concurrency=concurrency)
@@ -186,6 +190,7 @@ def test_failure_to_start_a_handler_thread_ends_the_run(harness: Harness, monkey
     assert harness.events(job_id) == ["created", "claimed", "deferred"]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("kinds", [1, 40, 200])
 def test_job_for_an_idle_worker_costs_at_most_five_script_calls(harness: Harness, kinds: int) -> None:
     worker = Worker()
@@ -224,6 +229,7 @@ def test_each_job_gets_the_lease_of_its_kind(harness: Harness, gate: Gate, idle:
             assert harness.job(job_id).lease_until == datetime.fromtimestamp(now_ms / 1000 + leases[kind], UTC)
 
 
+@pytest.mark.costly
 def test_kinds_share_one_pool_of_threads(harness: Harness, gate: Gate) -> None:
     worker, threads = Worker(), set()
 

@@ -54,6 +54,7 @@ def test_only_completed_jobs_are_counted_and_a_stop_logs_the_count(
     assert (count_lines(caplog, "failed"), len(done)) == (110, 260)
 
 
+@pytest.mark.costly
 def test_running_worker_logs_its_counts_and_renews_the_budget(
     harness: Harness, worker: Worker, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

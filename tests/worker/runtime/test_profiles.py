@@ -91,6 +91,7 @@ def test_burst_runs_jobs_that_a_handler_creates_in_another_profile(both: tuple[H
     assert worker.run([first.shampoo, second.shampoo], "w", burst=True).completed == 4
 
 
+@pytest.mark.costly
 def test_rejection_in_one_profile_lets_the_jobs_of_the_other_finish(both: tuple[Harness, Harness]) -> None:
     healthy, rejecting = both
     worker = Worker()
@@ -153,6 +154,7 @@ def test_commands_get_their_profile(both: tuple[Harness, Harness], options: tupl
         assert each.conductor.result(job_id, timeout=0) == each.queue.profile
 
 
+@pytest.mark.costly
 def test_pump_serves_each_profile(both: tuple[Harness, Harness], caplog: pytest.LogCaptureFixture) -> None:
     job_ids = [each.create(kind="delivery") for each in both]
     result = Cli(both[0].queue).run("pump", "--as=w", "--burst", *profile_options(both))

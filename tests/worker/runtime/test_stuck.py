@@ -48,6 +48,7 @@ def test_stuck_handler_is_logged_and_replaced(
         wait_until(lambda: not worker.stats().abandoned, "the handler has returned")
 
 
+@pytest.mark.costly
 def test_too_many_stuck_threads_end_the_run(harness: Harness, gate: Gate) -> None:
     job_ids = harness.create_many(7, "block", gate.path)
     with pytest.raises(WorkerFailed, match="6 handlers of kind 'k' are stuck"):
@@ -55,6 +56,7 @@ def test_too_many_stuck_threads_end_the_run(harness: Harness, gate: Gate) -> Non
     assert [harness.job(job_id).state for job_id in job_ids] == ["failed"] * 6 + ["queued"]
 
 
+@pytest.mark.costly
 def test_blocked_loop_ends_the_run_and_defers_unstarted_jobs(
     harness: Harness, gate: Gate, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -70,6 +72,7 @@ def test_blocked_loop_ends_the_run_and_defers_unstarted_jobs(
     assert ", in _block" in caplog.text
 
 
+@pytest.mark.costly
 def test_blocked_loop_claims_no_async_job_until_it_runs_again(
     harness: Harness, gate: Gate, caplog: pytest.LogCaptureFixture
 ) -> None:
