@@ -49,9 +49,12 @@ class Pipelines:
             self._loop.call_later(plan.retries_at, self._retry, batch, plan.is_undone)
 
     def check(self, *, is_settled: bool) -> None:
+        """Check every batch. One that was left open must have stayed open, and its owner then closes it."""
         for batch in self.batches.values():
             info = self._server.administer(self._producer.batch, batch.id)
             batches.check_counts(batch, info, self._loop.now, is_settled=is_settled)
+            if batch.is_left_open:
+                self._close(batch)
 
     def _close(self, batch: Batch) -> None:
         self._ledger.log(f"close {batch}, {batch.id}")

@@ -18,7 +18,10 @@ from tests.system.simulation.server import copy_scripts
 
 MAX_SEEDS = 200  # in which a planted fault must be found
 SEEDS_THAT_FOUND_BUGS = (105, 154, 1270, 1410, 1633, 56, 1846, 516)
-SEEDS_THAT_CORRECTED_CHECKS = (2215, 5546, 6109, 6322, 6657, 2347, 5896, 9627, 286, 586, 1813, 10414, 599, 354, 540)
+SEEDS_THAT_CORRECTED_CHECKS = (
+    *(2215, 5546, 6109, 6322, 6657, 2347, 5896, 9627),
+    *(286, 586, 1813, 10414, 599, 354, 540, 11772),
+)
 OTHER_SEEDS = [seed for seed in range(200) if seed not in SEEDS_THAT_FOUND_BUGS]
 
 integration = partial(pytest.param, marks=pytest.mark.integration)
