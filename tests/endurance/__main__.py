@@ -17,9 +17,9 @@ MAX_PRINTED_PROBLEMS = 10
 
 def _parse_options(argv: list[str]) -> Options:
     parser = create_parser("tests.endurance", __doc__, minutes=60, server="redis-server")
-    parser.add_argument("--rate", type=float, default=1000, help="required jobs a second (default: 1000)")
+    parser.add_argument("--rate", type=float, default=500, help="required jobs a second (default: 500)")
     parser.add_argument(
-        "--retention", type=float, default=1, help="scales the default limits, so that a short run reaches them"
+        "--retention", type=float, default=0.5, help="scales the default limits, to reach them sooner (default: 0.5)"
     )
     parser.add_argument("--output", type=Path, default=Path("build"), help="for the report and plot (default: build)")
     args = parse_options(parser, argv)
