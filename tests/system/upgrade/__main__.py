@@ -8,7 +8,8 @@ import click
 
 from tests.support.programs import require
 from tests.system.upgrade.fleet import UpgradeFailed
-from tests.system.upgrade.migration import migrate
+from tests.system.upgrade.migration import migrate, read_schema
+from tests.system.upgrade.rolling import roll
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -28,12 +29,16 @@ def check_out(ref: str, target: Path) -> None:
 @click.command()
 @click.argument("ref")
 def main(ref: str) -> None:
-    """Check an upgrade from the commit REF to the working tree."""
+    """Check an upgrade from the commit REF to the working tree. With one schema, also a mixed fleet and a rollback."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name).resolve()
-        check_out(ref, folder / "old")
+        old = folder / "old"
+        check_out(ref, old)
         try:
-            click.echo(migrate(folder / "old", ROOT, folder))
+            if read_schema(old) == read_schema(ROOT):
+                click.echo(roll(old, ROOT, folder / "rolling"))
+                click.echo(f"from the working tree back to {ref}: {migrate(ROOT, old, folder / 'back')}")
+            click.echo(f"from {ref} to the working tree: {migrate(old, ROOT, folder / 'forward')}")
         except UpgradeFailed as error:
             raise click.ClickException(str(error)) from None
 

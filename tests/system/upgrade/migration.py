@@ -7,25 +7,19 @@ import json
 import re
 import signal
 from collections.abc import Iterator
-from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-import click
 from redis.exceptions import ResponseError
 
-from tests.support.servers import HOST, Server, free_port, valkey
-from tests.system.upgrade.fleet import CLI, LOG_LINES, Fleet, UpgradeFailed, is_listening
+from tests.system.upgrade.deployment import PREFIX, REDIS_CLI_STATUS, Deployment, deploy, read_rule
+from tests.system.upgrade.fleet import CLI, LOG_LINES, UpgradeFailed
 
 SAMPLE = str(Path(__file__).with_name("sample.py"))
-PREFIX = "shampoo:{default}:"
-ROLES = ("client", "server", "operator")
 OLD_SERVICES = ("old-worker", "old-pump", "old-server")
 CREATE_JOB = (*CLI, "call", "job_create", "--kind=late", "--project=a")
 IDLE_WORKER = (*CLI, "work", "--exec=true", "--kind=idle", "--burst")
-REDIS_CLI_STATUS = ("FCALL", "shampoo_status", 1, "default")
-OPTIONAL_PERMISSIONS = {"acl|dryrun", "config|get", "function|load", f"{PREFIX}cli"}
 
 
 def read_schema(tree: Path) -> int:
@@ -34,17 +28,10 @@ def read_schema(tree: Path) -> int:
     return int(re.findall(r"^SCHEMA = (\d+)", source, re.MULTILINE)[0])
 
 
-def read_rule(tree: Path, role: str) -> list[str]:
-    """Return the words of a source tree's ACL rule for a role."""
-    rule = (tree / f"deploy/redis/{role}.acl").read_text().partition("#PASSWORD")[2]
-    return rule.replace("PROFILE", "default").split()
-
-
 def migrate(old: Path, new: Path, folder: Path) -> str:
-    """Run the whole upgrade, and return a summary. Raises `UpgradeFailed`."""
-    trees = {"old": old, "new": new}
-    with Server(valkey(), folder, "--appendonly", "yes") as redis, closing(Fleet(trees, folder)) as fleet:
-        migration = Migration(redis, fleet, trees, folder / "release")
+    """Run the whole upgrade in a new folder, and return a summary. Raises `UpgradeFailed`."""
+    with deploy({"old": old, "new": new}, folder) as deployment:
+        migration = Migration(deployment, folder / "release")
         migration.start_old_version()
         old_schema, new_schema = read_schema(old), read_schema(new)
         if old_schema != new_schema:
@@ -64,26 +51,20 @@ def migrate(old: Path, new: Path, folder: Path) -> str:
 class Migration:
     """The stages of one upgrade, in order."""
 
-    def __init__(self, redis: Server, fleet: Fleet, trees: dict[str, Path], release: Path) -> None:
-        self._redis = redis
-        self._fleet = fleet
+    def __init__(self, deployment: Deployment, release: Path) -> None:
+        self._deployment = deployment
+        self._redis = deployment.redis
+        self._fleet = deployment.fleet
         self._release = release
-        self._token = ""
-        self._urls = {"admin": redis.url}
-        for version, tree in trees.items():
-            for role in ROLES:
-                user = f"{version}-{role}-rule"
-                redis.call("ACL", "SETUSER", user, "on", f">{user}", *read_rule(tree, role))
-                self._urls[user] = redis.url.replace("redis://", f"redis://{user}:{user}@")
 
     def start_old_version(self) -> None:
         """Write the profile, start a busy worker, a pump and a server, and start a new server beside them."""
-        self._token = self._run("old-write", "admin", SAMPLE, "write").split()[-1]
-        self._run("old-scripts", "admin", *CLI, "scripts", "load")
-        self._start("old-worker", "client", SAMPLE, "work", str(self._release))
-        self._start("old-pump", "client", *CLI, "pump", "--as=fleet")
-        self._serve("old-server")
-        self._serve("new-server")
+        self._deployment.token = self._deployment.run("old-write", "admin", SAMPLE, "write").split()[-1]
+        self._deployment.run("old-scripts", "admin", *CLI, "scripts", "load")
+        self._deployment.start("old-worker", "client", SAMPLE, "work", str(self._release))
+        self._deployment.start("old-pump", "client", *CLI, "pump", "--as=fleet")
+        self._deployment.serve("old-server")
+        self._deployment.serve("new-server")
         self._wait_for_log("old-worker", "the job has started")
         self._fleet.wait_until(lambda: self._redis.call("HLEN", f"{PREFIX}heartbeats:fleet") == 2, "the pump runs")
 
@@ -104,15 +85,16 @@ class Migration:
                 job["due_at"] = None  # a wait without a timeout is no longer shown as due
             if job["kind"] == "signing":
                 job.pop("waiting_since", None)  # it becomes that of the earlier of its two waits
-        self._run("new-upgrade", "operator", *CLI, "upgrade")
+        self._deployment.run("new-upgrade", "operator", *CLI, "upgrade")
         keys = self._dump()
-        self._run("new-upgrade", "operator", *CLI, "upgrade")
+        self._deployment.run("new-upgrade", "operator", *CLI, "upgrade")
         self._expect_unchanged(keys, "the second upgrade")
         after = self._read_records("new-read")
         differences = list(find_differences(before, after))
         if differences:
             raise UpgradeFailed("\n".join(["records have changed:", *differences[:LOG_LINES]]))
-        self._run("new-doctor", "operator", *CLI, "doctor")  # also reports obsolete keys, and those of the wrong type
+        # It also reports obsolete keys, and those of the wrong type.
+        self._deployment.run("new-doctor", "operator", *CLI, "doctor")
         return after
 
     def check_old_processes(self, mismatch: str) -> None:
@@ -148,48 +130,29 @@ class Migration:
         for name in OLD_SERVICES:
             self._fleet.wait(name)
         self._redis.call("ACL", "LOG", "RESET")
-        self._run("new-scripts", "admin", *CLI, "scripts", "load")
+        self._deployment.run("new-scripts", "admin", *CLI, "scripts", "load")
         self._redis.call(*REDIS_CLI_STATUS)
         self._fleet.send_signal(["new-server"], signal.SIGCONT)
-        self._run("new-call", "new-server", *CREATE_JOB)
+        self._deployment.run("new-call", "new-server", *CREATE_JOB)
 
     def finish_jobs(self) -> int:
         """Run the unfinished jobs and the schedules, and return the number of those jobs."""
-        finished = int(self._run("new-finish", "operator", SAMPLE, "finish", self._urls["new-client-rule"]).split()[-1])
+        worker_url = self._deployment.urls["new-client-rule"]
+        finished = int(self._deployment.run("new-finish", "operator", SAMPLE, "finish", worker_url).split()[-1])
         self._fleet.stop(["new-server"])
-        self._run("new-doctor", "operator", *CLI, "doctor")
-        with self._redis.client(decode_responses=True) as client:
-            denials: Any = client.acl_log(128)
-        denied = {entry["object"] for entry in denials} - OPTIONAL_PERMISSIONS
-        if denied:
-            raise UpgradeFailed(f"the new ACL rules deny {sorted(denied)}")
+        self._deployment.run("new-doctor", "operator", *CLI, "doctor")
+        self._deployment.check_denials()
         return finished
 
-    def _start(self, name: str, route: str, *arguments: str) -> None:
-        """Start a process of the version that begins its name. ``route`` is a role, a Redis user or a server's name."""
-        click.echo(f"starting {name}", err=True)
-        version = name.partition("-")[0]
-        url = self._urls[f"{version}-{route}-rule" if route in ROLES else route]
-        self._fleet.start(name, version, url, *arguments, token=self._token if url.startswith("http") else "")
-
-    def _run(self, name: str, route: str, *arguments: str) -> str:
-        self._start(name, route, *arguments)
-        return self._fleet.finish(name)
-
     def _read_records(self, name: str) -> Any:
-        return json.loads(self._run(name, "operator", SAMPLE, "read").splitlines()[-1])  # after any warnings
-
-    def _serve(self, name: str) -> None:
-        port = free_port()
-        self._urls[name] = f"http://{HOST}:{port}"
-        self._start(name, "server", *CLI, "serve", f"--port={port}")
-        self._fleet.wait_until(lambda: is_listening(port), f"{name} listens")
+        output = self._deployment.run(name, "operator", SAMPLE, "read")
+        return json.loads(output.splitlines()[-1])  # after any warnings
 
     def _wait_for_log(self, name: str, text: str) -> None:
         self._fleet.wait_until(lambda: text in self._fleet.read_log(name), f"{name} logs {text!r}")
 
     def _expect_error(self, name: str, route: str, text: str, *arguments: str) -> None:
-        self._start(name, route, *arguments)
+        self._deployment.start(name, route, *arguments)
         if not self._fleet.wait(name) or text not in self._fleet.read_log(name):
             raise UpgradeFailed(f"{name} did not fail with {text!r}\n{self._fleet.read_log(name)}")
 
