@@ -44,9 +44,10 @@ class Stack:
         self._edit("compose.yaml", "127.0.0.1:8443:", f"127.0.0.1:{self._port}:")
         self._edit("compose.yaml", "127.0.0.1:3000:", "127.0.0.1::")
         self._edit("README.md", "localhost:8443", f"localhost:{self._port}")
-        self._install = self._read_block("Start the stack")
-        self._first_job = self._read_block("Run a first job")
-        self._upgrade = self._read_block("Upgrade the stack")
+        (self._install,) = self._read_blocks("Start the stack")
+        (self._first_job,) = self._read_blocks("Run a first job")
+        self._build, self._convert, self._replace = self._read_blocks("Upgrade the stack")
+        self._images = [self.name]
 
     def install(self) -> None:
         self.run(f"cd ..\n{self._install}")
@@ -58,10 +59,14 @@ class Stack:
             sys.exit(f"the job did not complete: {job}")
 
     def upgrade(self) -> None:
-        """Build a new image and start it. The proxy must work as soon as Compose has finished."""
-        (self._deploy.parent / "examples/upgraded").touch()
-        self.run(f"docker tag {self.name} {self.name}:old")
-        self._move_servers(stop="docker compose stop", start=self._upgrade)
+        """Replace the running containers with those of a new image."""
+        self._build_new_image()
+        self.run(self._replace)
+
+    def upgrade_with_a_stop(self) -> None:
+        """The servers get new addresses, and the proxy must work as soon as Compose has finished."""
+        self._build_new_image()
+        self._move_servers(stop="docker compose stop", start=self._convert + self._replace)
 
     def replace_servers(self) -> None:
         """Compose does not restart the proxy for this, so wait for its health check to reload it."""
@@ -71,7 +76,7 @@ class Stack:
     def remove(self) -> None:
         """Remove the containers, networks, volumes and images. Base images and the build cache are shared, and stay."""
         with ExitStack() as steps:  # each runs even if another fails, from the last to the first
-            steps.callback(self.run, f"docker image rm -f {self.name} {self.name}:old")
+            steps.callback(self.run, f"docker image rm -f {' '.join(self._images)}")
             steps.callback(self.run, "docker compose down --volumes --remove-orphans --timeout 1")
             steps.callback(self.run, f"for id in $(docker ps -aqf label={self.name}); do docker rm -f $id; done")
 
@@ -84,6 +89,14 @@ class Stack:
         if result.returncode:
             sys.exit(f"{result.stdout}\nThis failed with status {result.returncode}:\n{script}")
         return result.stdout.strip()
+
+    def _build_new_image(self) -> None:
+        """The current image gets another tag first, so that `remove` finds it."""
+        tag = f"old-{len(self._images)}"
+        self._images.append(f"{self.name}:{tag}")
+        self.run(f"docker tag {self.name} {self.name}:{tag}")
+        (self._deploy.parent / "examples" / f"newer-than-{tag}").touch()
+        self.run(self._build)
 
     def _move_servers(self, stop: str, start: str) -> None:
         """Stop the servers, and start them while idle containers hold their old addresses."""
@@ -102,12 +115,11 @@ class Stack:
         template = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
         return set(self.run(f"docker inspect --format '{template}' {containers}").split())
 
-    def _read_block(self, heading: str) -> str:
-        """Return the only shell block under a heading of the guide."""
+    def _read_blocks(self, heading: str) -> list[str]:
+        """Return the shell blocks under a heading of the guide."""
         guide = (self._deploy / "README.md").read_text("utf-8")
         section = guide.partition(f"\n### {heading}\n")[2].partition("\n##")[0]
-        (block,) = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
-        return str(block)
+        return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
 
     def _edit(self, name: str, old: str, new: str) -> None:
         path = self._deploy / name
@@ -131,7 +143,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="compose-", dir=ROOT / "build") as folder:
         stack = Stack(Path(folder))
         try:
-            for step in (stack.install, stack.upgrade, stack.replace_servers):
+            for step in (stack.install, stack.upgrade, stack.upgrade_with_a_stop, stack.replace_servers):
                 print(f"== {stack.name}: {step.__name__}", file=sys.stderr)
                 step()
                 stack.complete_job()

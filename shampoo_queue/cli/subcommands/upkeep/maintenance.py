@@ -43,8 +43,8 @@ def prune() -> None:
 def upgrade() -> None:
     """Convert a profile that an older version wrote.
 
-    Stop all processes of that version first, because they cannot write to the profile afterwards. Only a backup can
-    undo the conversion.
+    Only a release with a new schema needs this. Stop all processes of the older version first, because they cannot
+    write to the profile afterwards. Only a backup can undo the conversion.
 
     It is safe to interrupt and to repeat, and changes nothing in a profile that is empty or up to date.
     """
