@@ -8,7 +8,7 @@ from uuid import uuid4
 
 import pytest
 
-from shampoo_queue import JobFailed
+from shampoo_queue import JobFailed, errors
 from shampoo_queue.contract import limit
 from shampoo_queue.worker import Defer, Fail, Job, Release, Result, Worker
 from shampoo_queue.worker.handler_results import Unstored
@@ -277,3 +277,15 @@ def test_worker_warns_of_a_result_that_was_not_stored(harness: Harness, caplog: 
     assert harness.burst(worker).completed == 1
     assert f"job {job_id} has completed, but the result was not stored: it is a socket" in caplog.messages
     assert harness.job(job_id).reason == "the result was not stored: it is a socket"
+
+
+@pytest.mark.parametrize("base", [errors.JobNotFound, errors.InvalidArgument])
+def test_subclass_of_our_error_may_skip_its_constructor(harness: Harness, base: type[Exception]) -> None:
+    def handle(_job: Job) -> None:
+        raise type("Mine", (base,), {"__init__": lambda _self: None})()
+
+    worker, job_id = Worker(), harness.create()
+    worker.handles("k", backoff=[3_600])(handle)
+    harness.burst(worker)
+    job = harness.job(job_id)
+    assert (job.status, job.errors[0].type) == ("retrying", "Mine")
