@@ -1,10 +1,14 @@
 """Handlers whose step charges a card, and then passes safe points. A handler process imports them from here."""
 
 import asyncio
+import contextvars
+import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
-from shampoo_queue.worker import Job
+from shampoo_queue.worker import Job, Suspended
 from tests.support.servers import wait_until
 
 
@@ -56,3 +60,44 @@ async def acheck_out(job: Job) -> None:
 
     await job.astep("charge", charge)
     await job.astep("ship", note, job, "ship")
+
+
+def _charge_slowly(job: Job, has_begun: threading.Event, is_given_back: threading.Event) -> None:
+    has_begun.set()
+    is_given_back.wait()
+    time.sleep(0.1)  # a run that did not wait for this step would end meanwhile
+    _record(job)
+
+
+def charge_in_a_thread(job: Job) -> None:
+    """Nothing joins the thread, as with a pool that all jobs share."""
+    has_begun, is_given_back = threading.Event(), threading.Event()
+
+    def charge() -> None:
+        with suppress(Suspended):
+            job.step("charge", _charge_slowly, job, has_begun, is_given_back)
+
+    threading.Thread(target=contextvars.copy_context().run, args=[charge]).start()
+    has_begun.wait()
+    try:
+        job.step("quote", note, job, "quote")
+    except Suspended:
+        job.step("too late", str)
+    finally:
+        is_given_back.set()
+
+
+async def acharge_in_a_thread(job: Job) -> None:
+    has_begun, is_given_back = threading.Event(), threading.Event()
+
+    def charge() -> None:
+        job.step("charge", _charge_slowly, job, has_begun, is_given_back)
+
+    async def quote() -> None:
+        await asyncio.to_thread(has_begun.wait)
+        await job.astep("quote", asyncio.to_thread, note, job, "quote")
+
+    try:
+        await asyncio.gather(asyncio.to_thread(charge), quote())
+    finally:
+        is_given_back.set()

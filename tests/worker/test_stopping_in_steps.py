@@ -1,21 +1,18 @@
 """A stopping worker lets a step go past its saves and inner steps, for half the grace period."""
 
 import asyncio
-import contextvars
-import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from shampoo_queue import App, current_job
-from shampoo_queue.worker import Job, Suspended, Worker
+from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.resume import run as job_run
 from tests.support.servers import wait_until
 from tests.worker import charging
-from tests.worker.helpers import Harness, WorkerClock
+from tests.worker.helpers import Harness, WorkerClock, each_pool
 
 pytestmark = pytest.mark.second_run
 
@@ -114,28 +111,19 @@ def test_step_goes_on_after_a_task_beside_it_has_given_the_job_back(harness: Har
     assert harness.job(job_id).steps == ["charge", "quote", "receipt"]
 
 
-def test_step_goes_on_after_a_thread_beside_it_has_given_the_job_back(harness: Harness) -> None:
-    def handle(job: Job) -> None:
-        has_begun, is_given_back = threading.Event(), threading.Event()
-
-        def charge() -> None:
-            has_begun.set()
-            is_given_back.wait()
-            job.save("cents", 5)
-            job.step("receipt", str)
-
-        with ThreadPoolExecutor(1) as pool:
-            pool.submit(contextvars.copy_context().run, lambda: job.step("charge", charge))
-            has_begun.wait()
-            try:
-                job.step("quote", worker.stop)
-            except Suspended:
-                job.step("too late", str)
-            finally:
-                is_given_back.set()
-
-    worker, job_id = make_worker(handle), harness.create()
-    assert harness.burst(worker).deferred == 1
+@each_pool
+def test_run_waits_for_a_step_in_a_thread_after_it_has_been_given_back(
+    harness: Harness, tmp_path: Path, pool: str
+) -> None:
+    hold = tmp_path / "quote"
+    hold.touch()
+    job_id = harness.create(str(tmp_path))
+    handler = charging.acharge_in_a_thread if pool == "async" else charging.charge_in_a_thread
+    with harness.run(make_worker(handler, runs_in=pool, concurrency=1)) as run:
+        wait_until((tmp_path / "events").exists, "both steps run")
+        run.worker.stop()
+        hold.unlink()
+        assert run.join().deferred == 1
     assert harness.job(job_id).steps == ["charge", "quote", "receipt"]
 
 

@@ -12,6 +12,7 @@ from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_job_options, is_number
 
 MAX_DELAY = limit("delay")  # seconds
+SHUTDOWN_REASON = "drained"  # stored in the history of a job that a shutdown defers
 # The pause of a deferred job that would otherwise come straight back, and so loop at full speed.
 DEFER_SECONDS = 1.0
 MAX_STRAYS = 100  # each holds the frames of its traceback, and some never reach a job

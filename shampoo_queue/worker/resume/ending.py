@@ -30,6 +30,8 @@ async def aend_run(run: Run | None, error: BaseException | None) -> None:
 
 
 def _lets_steps_finish(run: Run, error: BaseException | None) -> bool:
+    if run.is_given_back and not run.handle.is_lost():  # the grace period bounds the wait
+        return True
     return run.blocker is not None or (isinstance(error, Exception) and not isinstance(error, Lost))
 
 
