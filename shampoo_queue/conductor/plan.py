@@ -184,7 +184,7 @@ def _read_kinds(table: dict[str, Any], defaults: dict[str, Any]) -> dict[str, An
     kinds = defaults | {step: table[step] for step in STEPS if step in table}
     if kinds["check"] is False:
         kinds["check"] = None
-    if kinds["review"] == "manual":
+    if isinstance(kinds["review"], str) and kinds["review"].lower() == "manual":
         kinds["review"] = None
     alternatives = {"code": "", "check": ", or false", "review": ', or "manual"'}
     for step, kind in kinds.items():

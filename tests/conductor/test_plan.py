@@ -37,6 +37,19 @@ def test_tasks_follow_their_dependencies_and_override_the_kinds_of_the_plan(tmp_
     )
 
 
+@pytest.mark.parametrize("key", ["review", "tasks.a.review"])
+@pytest.mark.parametrize("word", ["Manual", "MANUAL"])
+def test_manual_review_is_recognized_in_any_case(tmp_path: Path, key: str, word: str) -> None:
+    assert load(tmp_path, f'{REPO}{key} = "{word}"{TASK}').tasks[0].review is None
+
+
+def test_kinds_keep_their_case(tmp_path: Path) -> None:
+    kinds = 'code = "Manual"\ncheck = "False"\nreview = "Manual.GPU"'
+    assert load(tmp_path, REPO + kinds + TASK).tasks == (
+        Task("a", "Do it.", (), "Manual", "False", "Manual.GPU", True),
+    )
+
+
 ERRORS = [
     ("repo =", "not valid TOML"),
     (TASK, "repo is missing"),
@@ -60,6 +73,7 @@ ERRORS = [
     (REPO + 'tasks.a.prompt = "x\\u0000"', "task 'a': prompt must be"),
     (REPO + f'tasks.a.prompt = "{"é" * 8193}"', "task 'a': prompt must be"),
     (REPO + TASK + "tasks.a.needs = []", "task 'a': unknown key 'needs'"),
+    (REPO + TASK + 'tasks.a.Review = "manual"', "task 'a': unknown key 'Review'"),
     (REPO + TASK + 'tasks.a.after = "b"', "task 'a': after must be a list"),
     (REPO + TASK + 'tasks.a.after = ["b"]', "task 'a': after names 'b'"),
     (REPO + TASK + 'tasks.a.after = ["a"]', "task 'a': after forms a cycle: a after a"),
