@@ -13,11 +13,10 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from shampoo_queue.shell.step_rules import is_question
-from shampoo_queue.shell.syntax import Command, Pipeline, Script
+from shampoo_queue.shell.syntax import LOOPS, Command, Pipeline, Script
 
 _TESTS = ("test", "[", "[[")
 _GREP = re.compile(r"""(?:(?:command|env|\w+=\S*) )*['"\\]?(?:\S*/)?[efz]?grep['"]?(?!\S)""")
-_LOOPS = ("for", "select", "while", "until")
 _SHELL_LISTINGS = ("jobs", "trap")  # these would list nothing in the subshell that watches them
 _KILL_PROGRAMS = frozenset({"kill", "pkill", "killall"})
 # `exit 1` or the like, alone or as the last command of a group. It must not be conditional, as after `||`.
@@ -120,7 +119,7 @@ def _is_exit(command: Command) -> bool:
 def _find_left_loop(script: Script, step: Command) -> Command | None:
     """Return the innermost loop around a plain ``break``, and the outermost around any other exit."""
     around = [each for each in script.commands if each.start < step.start < each.end]
-    loops = [each for each in around if each.keyword in _LOOPS]
+    loops = [each for each in around if each.keyword in LOOPS]
     if not loops:
         return None
     return loops[-1] if [word.text for word in step.words] == ["break"] else loops[0]

@@ -3,14 +3,14 @@
 import re
 
 from shampoo_queue.shell.pipe_rules import Pipe
-from shampoo_queue.shell.syntax import PIPE_CHARACTER, Insertions, Script, UnknownSyntax, unquote
+from shampoo_queue.shell.syntax import BUILTIN_PREFIX, PIPE_CHARACTER, Insertions, Script, UnknownSyntax
 
 _QUOTED_TEXT = re.compile(r"""'[^']*'|"(?:(?!\$\()[^"`])*\"""")
-_BUILTIN = r"(?:(?:builtin|command|eval) )*"
 _SETS_PIPE_OPTION = re.compile(
-    rf"{_BUILTIN}(?:(?:set|shopt) (?:\S+ )*(lastpipe|errtrace|functrace|extdebug)|set (?:[-+]\w+ )*(-[A-Za-z]*[ET]))"
+    rf"{BUILTIN_PREFIX}(?:(?:set|shopt) (?:\S+ )*(lastpipe|errtrace|functrace|extdebug)"
+    r"|set (?:[-+]\w+ )*(-[A-Za-z]*[ET]))"
 )
-_SHARES_FUNCTIONS = re.compile(rf"{_BUILTIN}(?:export|declare|typeset) (?:-\w+ )*-\w*f")
+_SHARES_FUNCTIONS = re.compile(rf"{BUILTIN_PREFIX}(?:export|declare|typeset) (?:-\w+ )*-\w*f")
 
 
 def reject_evaluated_pipes(script: Script) -> None:
@@ -42,5 +42,5 @@ def reject_shared_functions(script: Script, insertions: Insertions) -> None:
 
 
 def _find_command(script: Script, pattern: re.Pattern[str]) -> re.Match[str] | None:
-    lines = (" ".join(unquote(word.text) for word in command.words) for command in script.commands)
+    lines = (command.unquoted for command in script.commands)
     return next(filter(None, map(pattern.match, lines)), None)

@@ -10,6 +10,8 @@ from typing import NamedTuple
 
 PIPE_CHARACTER = re.compile(r"(?<![|>])\|(?!\|)")
 NEEDS_RULES = re.compile(rf"{PIPE_CHARACTER.pattern}|&&|\$\{{?\?")  # text with these cannot be left to `-e` alone
+BUILTIN_PREFIX = r"(?:(?:builtin|command|eval) )*"
+LOOPS = ("for", "select", "while", "until")
 
 _BLANKS = re.compile(r"(?:[ \t]|\\\n)*+(?:#.*+)?")
 _LIST_END = re.compile(r"\Z|\)|;[;&]|(?:\}|then|elif|else|fi|do|done|esac)(?![^\s;&|<>()])")
@@ -58,6 +60,11 @@ class Command(NamedTuple):
     def program(self) -> str:
         """Its first word, if any."""
         return self.words[0].text if self.words else ""
+
+    @property
+    def unquoted(self) -> str:
+        """Its words without their quotes, joined by spaces."""
+        return " ".join(unquote(word.text) for word in self.words)
 
 
 @dataclass(eq=False)
@@ -108,7 +115,8 @@ class Script(NamedTuple):
     pipelines: list[Pipeline]  # with the inner ones first
     lists: list[list[Pipeline]]  # the same, as they are joined by `&&` and `||`
     functions: dict[str, Function]
-    discarded: list[range]  # the inside of each substitution whose status the shell discards
+    substitutions: list[range]  # the inside of each substitution
+    discarded: list[range]  # those whose status the shell discards
     variables: list[Word]  # each use of `?`, `_` and `PIPESTATUS`, whose values depend on the step before
     stderr_pipes: dict[int, int]  # for each `|&`, the end of the stage before it and the offset of its `&`
     consumers: list[int]  # the offset of each `>(PROGRAM)`, which can outlive the shell
@@ -155,7 +163,7 @@ def parse(text: str, *, is_bash: bool) -> Script:
 
 
 def _create_script(text: str, *, is_bash: bool) -> Script:
-    return Script(text, is_bash, [], [], {}, [], [], {}, [])
+    return Script(text, is_bash, [], [], {}, [], [], [], {}, [])
 
 
 class _Parser:
@@ -416,6 +424,7 @@ class _Parser:
 
     def _add_substitution(self, start: int) -> None:
         if not _ONLY_READS.match(self._text, start):
+            self.script.substitutions.append(range(start, self._at))
             self.script.discarded.append(range(start, self._at))
 
     def _read_enclosed(self, opening: str, closing: str, *, quotes: str) -> None:

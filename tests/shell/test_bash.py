@@ -12,10 +12,10 @@ import pytest
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.shell.inspection import check_command, resolve_program
 from shampoo_queue.shell.pipefail import check_pipes, prepare
-from tests.shell.commands import FUNCTIONS, run, run_plainly, shell  # noqa: F401
+from tests.shell.commands import BASHES, FUNCTIONS, run, run_plainly, shell  # noqa: F401
 from tests.worker.helpers import TIMEOUT
 
-pytestmark = [pytest.mark.integration, pytest.mark.parametrize("shell", ["bash"], indirect=True)]
+pytestmark = pytest.mark.parametrize("shell", BASHES, indirect=True)
 
 NOISY = "noisy() { echo out; echo err >&2; }; "
 # Each does what it does in bash without `-e`.

@@ -7,7 +7,7 @@ import pytest
 
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.shell.pipefail import check_pipes, prepare
-from tests.shell.commands import FUNCTIONS, run, run_plainly, shell  # noqa: F401
+from tests.shell.commands import BASHES, FALLBACKS, FUNCTIONS, run, run_plainly, shell  # noqa: F401
 
 # Each ends at `dump`.
 ENDING = [
@@ -47,12 +47,16 @@ ENDING = [
     "f() { dump && echo upload; echo remove; }; f",
     "(dump && echo upload; echo remove)",
     # The status of these is not discarded.
-    "exec 3>&1; a=$(dump >&3; echo more)",
-    'exec 3>&1; a="$(true)" b="in $(dump >&3 && true; dump >/dev/null; echo more) quotes"',
-    "exec 3>&1; a=`dump >&3; echo more`",
+    "exec 3>&1; a=$(dump >&3)",
     "{ dump; echo more; } & wait $!",
     "trap : USR1; kill -s USR1 $$; dump",
     "kill() { dump; }; kill -9 1 && echo upload",
+]
+# Each ends at `dump` too, except under BusyBox, which turns `-e` off in every substitution.
+ASSIGNMENTS = [
+    "a=$(dump >&3; echo more)",
+    'a="$(true)" b="in $(dump >&3 && true; dump >/dev/null; echo more) quotes"',
+    "a=`dump >&3; echo more`",
 ]
 # Each does what it does in a shell without `-e`.
 GOING_ON = [
@@ -67,6 +71,7 @@ GOING_ON = [
     "dump; { echo $?; }",
     'dump; echo "$(true) $(echo $?)"',
     "dump; echo `echo $?`",
+    'a=$(dump; echo $?); echo "$a" "$(dump; echo $?)"',
     "dump; copy <<END\n$?\nEND",
     "dump <<END; echo $?\ntext\nEND",
     "check() { echo $?; }; dump; check",
@@ -139,6 +144,12 @@ BACKGROUND = [
 @pytest.mark.parametrize("command", ENDING)
 def test_failed_step_ends_the_command(command: str) -> None:
     assert run(f"{FUNCTIONS}{command}\necho next")[:2] == (3, b"half\n")
+
+
+@pytest.mark.parametrize("shell", [*FALLBACKS, *BASHES], indirect=True)
+@pytest.mark.parametrize("command", ASSIGNMENTS)
+def test_failed_step_in_an_assignment_ends_the_command(command: str) -> None:
+    assert run(f"{FUNCTIONS}exec 3>&1; {command}\necho next")[:2] == (3, b"half\n")
 
 
 @pytest.mark.parametrize("command", GOING_ON)

@@ -23,6 +23,7 @@ INTEGRATION = {
     "bash": "bash",
     "jq": "jq",
     "dash": "dash",
+    "busybox": "busybox",
     "setsid": "util-linux",
     "timeout": "coreutils",
 }
@@ -35,6 +36,7 @@ ALL = INTEGRATION | {
     "valgrind": "valgrind",
     "git-lfs": "git-lfs",
     "ssh-keygen": "openssh-client",
+    "micromamba": "micromamba",  # for an old bash. Debian 12 has no such package
 }
 PARTITIONS = {
     "redis-server": "redis-server",
