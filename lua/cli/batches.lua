@@ -46,7 +46,7 @@ end
 
 function BatchCommands.list(ctx, input)
   if input.cursor and not input.cursor:find('^%d+$') then
-    Calls.fail('ERR FROM needs a cursor from a reply')
+    Calls.fail_on_cursor()
   end
   local _, cursor, rows =
     Calls.run(ctx, require('batches.batch_list'), 'operator', input.cursor or '', MAX_BATCHES, '{}')
@@ -59,7 +59,7 @@ function BatchCommands.list(ctx, input)
     end
     show(ctx, fields.batch_id .. ' ' .. fields.name, table.concat(parts, ', '))
   end
-  show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
+  Calls.show_cursor(ctx, cursor)
 end
 
 -- Lists the oldest open batches, for `status`. Those are the likeliest to have been left open.

@@ -32,9 +32,20 @@ function Calls.fail(message)
   error(message, 0)
 end
 
+function Calls.fail_on_cursor()
+  Calls.fail('ERR FROM needs a cursor from a reply')
+end
+
 function Calls.show(ctx, label, value)
   if value and value ~= '' then
     table.insert(ctx.lines, Text.line(label .. ': ' .. value))
+  end
+end
+
+-- Says how to get the next page, if there is a cursor. Unlike other lines, this one is never truncated.
+function Calls.show_cursor(ctx, cursor)
+  if cursor and cursor ~= '' then
+    table.insert(ctx.lines, Text.whole_line('more: repeat with FROM ' .. cursor))
   end
 end
 

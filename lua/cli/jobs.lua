@@ -23,7 +23,7 @@ local JobCommands = {}
 function JobCommands.failures(ctx, input)
   local only, from, page = (input.cursor or ''):match('^(%l+)/(.-)/(.*)')
   if input.cursor and not FAILURE_ORDER[only] then
-    fail('ERR FROM needs a cursor from a reply')
+    Calls.fail_on_cursor()
   end
   for _, status in ipairs(only and { only } or { 'retrying', 'exhausted', 'failed' }) do
     local filters = cjson.encode({ status = status, kind = input.kind, cancelled = false })
@@ -37,7 +37,7 @@ function JobCommands.failures(ctx, input)
       show(ctx, job.id .. ' ' .. (job.kind or ''), Views.last_error(ctx, job) or 'no reason recorded')
     end
     local cursor = older ~= '' and older .. '/' .. (page or '') or next_page ~= '' and '/' .. next_page
-    show(ctx, 'more', cursor and 'repeat with FROM ' .. status .. '/' .. cursor)
+    Calls.show_cursor(ctx, cursor and status .. '/' .. cursor)
   end
 end
 

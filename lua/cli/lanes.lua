@@ -51,7 +51,7 @@ function LaneCommands.lanes(ctx, input)
     by_state = 'state'
   end
   if input.cursor and not input.cursor:find('^%d+$') then
-    fail('ERR FROM needs a cursor from a reply')
+    Calls.fail_on_cursor()
   end
   local script = require('lanes.lane_list')
   local cursor = input.cursor or ''
@@ -73,7 +73,7 @@ function LaneCommands.lanes(ctx, input)
     show(ctx, lane_id, table.concat(parts, ', '))
     cursor = seq
   end
-  show(ctx, 'more', #rows > count and 'repeat with FROM ' .. cursor)
+  Calls.show_cursor(ctx, #rows > count and cursor)
 end
 
 local function show_lane_jobs(ctx, lane_id)

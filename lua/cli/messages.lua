@@ -62,7 +62,7 @@ end
 
 function Messages.waiting(ctx, input)
   if input.cursor and not input.cursor:find('^%d+:.') then
-    Calls.fail('ERR FROM needs a cursor from a reply')
+    Calls.fail_on_cursor()
   end
   local filters = cjson.encode({ status = 'delayed', inbox = input.message or '' })
   local script = require('queries.job_list_by_status')
@@ -72,7 +72,7 @@ function Messages.waiting(ctx, input)
     local job = Views.job(ctx, row[2][2])
     Calls.show(ctx, job.id .. ' ' .. job.kind, Text.describe_wait(ctx, job))
   end
-  Calls.show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
+  Calls.show_cursor(ctx, cursor)
 end
 
 return Messages

@@ -1,16 +1,16 @@
 -- The redis-cli commands that retry jobs.
 --
--- `retry_kind` and `retry_batch` do a bounded step, and print a cursor for the next. They go from the oldest job to the
--- newest, so parents come before their dependents. A cursor starts with the number of the newest event at the first
--- step. A job that has changed since then is left alone, so a job that fails again is not retried forever.
+-- `retry_kind` and `retry_batch` are passes (see passes.lua). They go from the oldest job to the newest, so parents
+-- come before their dependents.
+local Backoffs = require('cli.backoffs')
 local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local Batches = require('engine.store.batches')
 local Calls = require('cli.calls')
-local Events = require('lib.events')
+local Passes = require('cli.passes')
 local Views = require('engine.views.views')
 
 local show = Calls.show
-local JOBS_PER_STEP = 100
+local JOBS_PER_STEP = Passes.JOBS_PER_STEP
 local MAX_LISTED = 20
 local DEPENDENT_STATUSES = {
   revived = 'requeued with its parent',
@@ -48,12 +48,7 @@ end
 -- Returns the state of a step, and the rest of its cursor, which must match `pattern`. In the state, `notes` lists the
 -- IDs that deserve a line of output, and maps each to its latest status.
 local function begin(ctx, cursor, pattern)
-  local newest, rest = (cursor or ''):match('^(%d+)/(' .. pattern .. ')$')
-  if cursor and not newest then
-    Calls.fail('ERR FROM needs a cursor from a reply')
-  end
-  Calls.allow_writes(ctx)
-  newest = newest or Events.newest(ctx)
+  local newest, rest = Passes.begin(ctx, cursor, pattern)
   return { newest = newest, budget = JOBS_PER_STEP, retried = 0, revived = 0, cancelled = 0, notes = {} }, rest
 end
 
@@ -64,13 +59,9 @@ local function note(step, id, status)
   step.notes[id] = status ~= 'revived' and status
 end
 
-local function is_new(step, job)
-  return (tonumber(job.last_event) or 0) > tonumber(step.newest)
-end
-
 local function retry(ctx, step, job)
   step.budget = step.budget - 1
-  if not (job and IS_RETRYABLE[job.status]) or is_new(step, job) then
+  if not (job and IS_RETRYABLE[job.status]) or Passes.has_changed(job, step.newest) then
     return
   end
   if job.cancelled and not (step.names_batch and BatchCancellation.has_cancelled(ctx, job.id)) then
@@ -91,7 +82,7 @@ local function retry(ctx, step, job)
   end
 end
 
-local function finish(ctx, step, cursor)
+local function show_outcome(ctx, step)
   show(ctx, 'requeued', step.retried)
   show(ctx, 'requeued with their parents', step.revived > 0 and step.revived)
   show(ctx, 'cancelled, so left out', step.cancelled > 0 and step.cancelled)
@@ -101,7 +92,6 @@ local function finish(ctx, step, cursor)
     show(ctx, '  ' .. id, count <= MAX_LISTED and step.notes[id] and describe(step.notes[id]))
   end
   show(ctx, '  not shown', count > MAX_LISTED and count - MAX_LISTED)
-  show(ctx, 'more', cursor and 'repeat with FROM ' .. step.newest .. '/' .. cursor)
 end
 
 -- Retries some of a kind's jobs that have one status. `from` and `page` are the two cursors of job_list_by_status.lua.
@@ -115,7 +105,7 @@ local function retry_status(ctx, step, kind, status, from, page)
       return from .. '/' .. page
     end
     local job = Views.job(ctx, row[2][2])
-    if job and job.status == status and is_new(step, job) then
+    if job and job.status == status and Passes.has_changed(job, step.newest) then
       later = '' -- the remaining jobs have failed even later
       break
     end
@@ -129,14 +119,16 @@ function Retries.kind(ctx, input)
   local step, rest = begin(ctx, input.cursor, '%l+/[^/]*/.*')
   local status, from, page = (rest or 'exhausted//'):match('^(%l+)/([^/]*)/(.*)')
   if not IS_RETRYABLE[status] then
-    Calls.fail('ERR FROM needs a cursor from a reply')
+    Calls.fail_on_cursor()
   end
   local cursor = retry_status(ctx, step, input.kind, status, from, page)
   if not cursor and status == 'exhausted' then
     status = 'failed'
     cursor = retry_status(ctx, step, input.kind, status, '', '')
   end
-  finish(ctx, step, cursor and status .. '/' .. cursor)
+  show_outcome(ctx, step)
+  Backoffs.suggest(ctx, input.kind, page)
+  Passes.show_cursor(ctx, step.newest, cursor and status .. '/' .. cursor)
 end
 
 function Retries.batch(ctx, input)
@@ -151,13 +143,16 @@ function Retries.batch(ctx, input)
   local key = Batches.jobs_key(ctx, { id = input.id }, 'failed')
   local jobs =
     redis.call('ZRANGE', key, '(' .. (from or 0), '+inf', 'BYSCORE', 'LIMIT', 0, JOBS_PER_STEP + 1, 'WITHSCORES')
+  local cursor
   for n = 1, #jobs, 2 do
     if step.budget <= 0 then
-      return finish(ctx, step, jobs[n - 1])
+      cursor = jobs[n - 1]
+      break
     end
     retry(ctx, step, Views.job(ctx, jobs[n]))
   end
-  finish(ctx, step)
+  show_outcome(ctx, step)
+  Passes.show_cursor(ctx, step.newest, cursor)
 end
 
 return Retries

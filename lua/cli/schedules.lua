@@ -18,7 +18,7 @@ function ScheduleCommands.list(ctx, input)
     end
     show(ctx, schedule.name .. (schedule.project ~= '' and ' in ' or '') .. schedule.project, table.concat(parts, ', '))
   end
-  show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
+  Calls.show_cursor(ctx, cursor)
 end
 
 local function set_state(ctx, input, label, state)

@@ -1,11 +1,13 @@
 -- The redis-cli commands that say what the queues are doing, and why a job waits.
 local BatchCommands = require('cli.batches')
 local Calls = require('cli.calls')
+local Claims = require('cli.claims')
 local Fleet = require('engine.views.fleet')
 local Heartbeats = require('lib.heartbeats')
 local Holders = require('engine.scheduling.holders')
 local Oldest = require('engine.views.oldest')
 local Queues = require('engine.store.queues')
+local Rejections = require('cli.rejections')
 local Remedies = require('cli.remedies')
 local Text = require('cli.text')
 local Unserved = require('engine.views.unserved')
@@ -90,14 +92,7 @@ local function show_waiting(ctx, job)
 end
 
 local function show_running(ctx, label, job)
-  if job then
-    -- A claim over HTTP has no holder, unless the caller names one.
-    local claimer = (job.holder or '') ~= '' and job.holder or 'principal ' .. (job.owner or '?')
-    if not Fleet.is_spent(ctx) and Fleet.is_silent(ctx, job.owner, job.holder) then
-      claimer = claimer .. ', which has gone silent'
-    end
-    show(ctx, label, job.id .. ' claimed ' .. Text.relative_time(ctx, job.changed_at) .. ' by ' .. claimer)
-  end
+  show(ctx, label, job and job.id .. ' ' .. Claims.describe(ctx, job))
 end
 
 local function warn_if_unserved(ctx, queue)
@@ -111,8 +106,9 @@ local function warn_if_unserved(ctx, queue)
 end
 
 function StatusCommands.status(ctx, input)
-  local _, cursor, damaged, rows = run(ctx, require('queries.queue_status'), 'operator', input.cursor or '')
   show(ctx, 'profile', ctx.controls and ctx.controls.paused and 'paused' or 'running')
+  Rejections.show(ctx)
+  local _, cursor, damaged, rows = run(ctx, require('queries.queue_status'), 'operator', input.cursor or '')
   show(ctx, 'damaged jobs', damaged > 0 and damaged)
   show_paused_kinds(ctx)
   if not input.cursor then
@@ -150,7 +146,7 @@ function StatusCommands.status(ctx, input)
       break
     end
   end
-  show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
+  Calls.show_cursor(ctx, cursor)
 end
 
 function StatusCommands.explain(ctx, input)

@@ -15,13 +15,15 @@ local function is_allowed(keys)
   return #keys > 1 and keys[#keys] == keys[1]
 end
 
+function Eviction.may_evict_jobs(ctx)
+  local memory = Memory.read(ctx)
+  return memory.maximum > 0 and memory.policy:find('^allkeys')
+end
+
 -- Returns the error for a call that would create work, or nil.
 function Eviction.check(ctx, keys)
-  if is_due(ctx) and not is_allowed(keys) then
-    local memory = Memory.read(ctx)
-    if memory.maximum > 0 and memory.policy:find('^allkeys') then
-      return 'EVICTING ' .. memory.policy
-    end
+  if is_due(ctx) and not is_allowed(keys) and Eviction.may_evict_jobs(ctx) then
+    return 'EVICTING ' .. Memory.read(ctx).policy
   end
 end
 

@@ -82,5 +82,7 @@ def test_read_only_disk_rejects_writes_until_it_recovers(
             with unchanged(scenario.queue), rejected("cannot save to disk"):
                 write.run(session, scenario)
         assert session.worker.lane_list().count == 0
+        status = server.call("FCALL", "shampoo_status", 1, scenario.queue.profile)
+        assert status[1] == "new work is rejected: Redis cannot write its append-only file"
     wait_until(lambda: server.call("SET", "unrelated", 1), "the server accepts writes")
     call_every_tool(session, scenario)
