@@ -8,11 +8,13 @@ import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from scripts.generate import ROOT
 from shampoo_queue import AttemptError
+from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.worker import Job, Worker
 from tests.project.docs.pages import find_section
 from tests.support.load import open_queue
@@ -35,7 +37,7 @@ class Reader:
     def __init__(self, port: int) -> None:
         self.not_run = find_examples()
         self.ids: dict[str, str] = {}
-        self._setup = f'redis-cli() {{ {require("redis-cli")} -c -p {port} "$@"; }}\n'
+        self.port = port
 
     def run(self, *examples: tuple[str, str]) -> None:
         """Run examples of the page."""
@@ -51,7 +53,8 @@ class Reader:
 
     def check(self, script: str, *expected: str) -> None:
         """Run a script. The expected lines must appear in order."""
-        shell = ["bash", "-euc", self._setup + script]
+        setup = f'redis-cli() {{ {require("redis-cli")} -c -p {self.port} "$@"; }}\n'
+        shell = ["bash", "-euc", setup + script]
         output = subprocess.check_output(shell, env=os.environ | self.ids, text=True, timeout=60)
         lines = iter(output.splitlines())
         for line in expected:
@@ -98,10 +101,8 @@ def follow_incidents(queue: Queue, reader: Reader) -> None:
     first, second = order(15), order(16)
     reader.run(*find_examples("Run a command"))
     warning = "warning: no worker serves this kind in this project"
-    counts = "delivery in shop: 2 queued, limit 1"
-    reader.call(
-        "status", "profile: running", "live workers: 0", counts, f"  {warning}", "  oldest waiting: $WAITING due … ago"
-    )
+    reader.run(*find_examples("Incident: a kind without a worker"))
+    reader.call("status", "profile: running", "live workers: 0", "  oldest waiting: $WAITING due … ago")
     reader.call("explain $WAITING", "reason: claimable", warning)
     with run_worker(queue):
         wait_for(second, "completed")
@@ -121,10 +122,23 @@ def follow_dead_executor_incident(queue: Queue, reader: Reader) -> None:
     client = queue.shampoo.client("app", holder="host-2/815")
     job_id = client.job_create(kind="build", project="shop").job_id
     client.job_claim(kind="build", lease_seconds=3600)
-    reader.call("status", "build in shop: 0 queued, 1 claimed", "  longest running: $HELD claimed … ago by host-2/815")
-    reader.call("job $HELD", "status: claimed", "fence: $FENCE")
-    reader.call("release $HELD $FENCE BY ada", "$HELD: released", "status: queued")
+    reader.run(*find_examples("Incident: a dead executor"))
+    client.release(client.job_claim(kind="build"), delay_seconds=3600)
+    reader.call("run_now_kind build", "due now: 1")
     assert client.complete(client.job_claim(kind="build")).job_id == job_id
+
+
+def follow_full_redis_incident(queue: Queue, reader: Reader, primary: Server) -> None:
+    client = queue.shampoo.client("app")
+    status, remedy = find_examples("Incident: a full Redis")
+    primary.call("CONFIG", "SET", "maxmemory", 1)
+    with pytest.raises(Unavailable, match="out of memory"):
+        client.job_create(kind="build", project="shop")
+    reader.run(status)
+    with patch.object(reader, "port", primary.port):
+        reader.run(remedy)
+    client.job_create(kind="build", project="shop")
+    client.complete(client.job_claim(kind="build"))
 
 
 def follow_lane_incident(queue: Queue, reader: Reader) -> None:
@@ -162,6 +176,7 @@ def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Ser
         reader = Reader(entry.port)
         follow_incidents(queue, reader)
         follow_dead_executor_incident(queue, reader)
+        follow_full_redis_incident(queue, reader, max(nodes, key=lambda node: node.call("DBSIZE")))
         follow_lane_incident(queue, reader)
 
         client.job_create(kind="invoice", project="shop")
