@@ -261,10 +261,25 @@ def jobs_to_cancel(profile: Profile) -> Case:
     return _expect_all(profile, "failed")
 
 
-def claims_to_release(profile: Profile) -> Case:
+def _claim_many(profile: Profile) -> list[JobClaimResult]:
     count = len(profile.create(_make_many(profile)))
+    claims: list[JobClaimResult] = []
     for start in range(0, count, 500):
-        profile.client.claim_many(min(500, count - start), kind=KIND)
+        claims += profile.client.claim_many(min(500, count - start), kind=KIND)
+    return claims
+
+
+def claims_to_release(profile: Profile) -> Case:
+    _claim_many(profile)
+    return _expect_all(profile, "queued")
+
+
+def claims_to_list(profile: Profile) -> Case:
+    return Case(extras={"kind": KIND}, shows=[claim.job_id for claim in _claim_many(profile)])
+
+
+def backoffs_to_end(profile: Profile) -> Case:
+    profile.client.finish_many(JobOutcome(claim, "released", delay_seconds=HOUR) for claim in _claim_many(profile))
     return _expect_all(profile, "queued")
 
 

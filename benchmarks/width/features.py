@@ -158,6 +158,8 @@ FEATURES = (
         | command("job run-now --kind {kind} --status delayed --yes")
         | form("/ui/bulk/run-now?kind={kind}&status=delayed", "/run-now"),
     ),
+    Feature("end a kind's backoffs", "linear", cases.backoffs_to_end, fcall("run_now_kind {kind}", to_the_end=True)),
+    Feature("list claimed jobs", "linear", cases.claims_to_list, fcall("claimed {kind}", to_the_end=True)),
     Feature("pause and release", "linear", cases.claims_to_release, command("pause --kind {kind} --release")),
     Feature("run jobs", "linear", cases.jobs_to_run, WORKER),
     Feature("run groups", "linear", cases.groups_to_run, WORKER),
