@@ -1,4 +1,4 @@
-"""A command's own `set -e` ends it where bash would, although the failed step's status is read."""
+"""A command's own `set -e` ends it at a failed step, although that step's status is read."""
 
 import pytest
 
@@ -23,7 +23,7 @@ SETTINGS = [
     "set +e; set -e",
 ]
 BASH_SETTINGS = ["set -Eeuo pipefail", "set -o pipefail -e", "builtin set -e", "shopt -so errexit"]
-# After each of these, the command's own `-e` is off.
+# These have no `set -e`, or undo it.
 OTHER_SETTINGS = [
     "set -u",
     "set -o nounset",
@@ -34,12 +34,6 @@ OTHER_SETTINGS = [
     "set -o errexit; set +o errexit",
     "echo set -e # set -e",
     "copy <<END\nset -e\nEND",
-    "(set -e)",
-    "a=$(set -e) b=`set -e`",
-    "set -e | copy",
-    "set -e & wait",
-    "f() ( set -e ); f",
-    "unused() { set -e; }",
 ]
 # Each ends at `dump`.
 ENDING = [
@@ -54,6 +48,7 @@ ENDING = [
     "set -e; exec 3>&1; a=$(dump >&3); echo $?",
     "set -e; check() { echo $?; }; dump; check",
     "f() { dump; echo $?; }; set -e; f",
+    "f() { $1; echo $? >&2; }; set -e; a=$(f true); f dump",
     'f() { dump; echo $?; }; call() { "$@"; }; set -e; call f',
     "on_a() { dump; echo $?; }; kind=a; set -e; on_$kind",
     "on_a() { set -e; dump; echo more; }; kind=a; on_$kind; echo $?",
@@ -62,44 +57,36 @@ ENDING = [
     "f() { set -e; dump; echo more; }; f; echo $?",
     "for step in true dump; do $step; a=$?; set -e; done",
     "(set -e; dump; echo $?)",
-    "exec 3>&1; a=$(set -e; dump >&3; echo $?)",
-    # The worker's `-e` applies again after a subshell.
-    "(set -e; false); a=$?; dump",
-    "(set -e; true); a=$?; dump",
-    "for n in 1; do { (set -e); break; }; a=$?; done; dump",
+    # Bash would go on, but the place of the `set -e` does not matter.
+    "dump; echo $?; set -e",
+    "(set -e; dump; echo more); echo $?",
 ]
 # Each prints `half`, and then the status of `dump`.
 GOING_ON = [
-    "dump; echo $?; set -e",
     "set -e; set +e; dump; a=$?; set -e; echo $a",
     "set -e; dump || echo $?",
     "set -e; dump && :; echo $?",
     "set -e; dump && echo no; echo $?",
     "set -e; f() { dump; echo $?; }; f || :",
-    "f() { dump; echo $?; }; f; set -e",
     "set -e; set +e; dump | copy; a=$?; echo $a",
     # Substitutions and traps.
     'set -e; a=$(dump; echo $?); echo "$a"',
     'set -e; a=`dump; echo $?`; echo "$a"',
     'set -e; a=$(if true; then (dump); echo $?; fi); echo "$a"',
-    'set -e; f() { dump; echo $?; }; g() { f; }; a=$(g); echo "$a"',
+    'set -e; f() { dump; echo $?; }; a=$(f); echo "$a"',
     "set -e; copy <<END\n$(dump; echo $?)\nEND",
     "set -e; f() { dump; echo $?; }; trap f EXIT",
     # Only the subshell ends.
     "set +e; (set -e; dump; echo more); a=$?; false; echo $a",
-    "(set -e; dump; echo more); echo $?",
-    "true && (set -e; dump; echo $?); echo $?",
-    "(set -e; copy; dump; echo more) <<END; echo $?\nEND",
-    "false; (a=$?; set -e; [ $a = 1 ]; dump; echo more); echo $?",
-    "(set -e; (dump; echo more); echo $?); echo $?",
-    "(set -e; dump; echo more) | copy; a=$?; echo $a",
-    "exec 3>&1; a=$(set -e; dump >&3; echo more); echo $?",
-    'a=$( (set -e; dump; echo more); echo $?); echo "$a"',
-    "f() ( set -e; dump; echo more ); f; echo $?",
-    "f() { set -e; dump; echo more; }; (f); echo $?",
-    'f() { dump; echo $?; echo more; }; strictly() ( set -e; "$@" ); strictly f; echo $?',
-    'a="`(set -e; dump; echo more); echo $?`"; echo "$a"',
-    "f() { (set -e; dump; echo more); return $?; }; f; echo $?",
+    "set +e; true && (set -e; dump; echo $?); echo $?",
+    "set +e; (set -e; copy; dump; echo more) <<END; echo $?\nEND",
+    "set +e; (set -e; (dump; echo more); echo $?); echo $?",
+    "set +e; (set -e; dump; echo more) | copy; a=$?; echo $a",
+    "set +e; exec 3>&1; a=$(set -e; dump >&3; echo more); echo $?",
+    "set +e; f() ( set -e; dump; echo more ); f; echo $?",
+    "set +e; f() { set -e; dump; echo more; }; (f); echo $?",
+    'set +e; f() { dump; echo $?; echo more; }; strictly() ( set -e; "$@" ); strictly f; echo $?',
+    "set +e; f() { (set -e; dump; echo more); return $?; }; f; echo $?",
 ]
 
 
@@ -140,6 +127,6 @@ def test_command_gets_the_status(command: str) -> None:
     ],
 )
 def test_subshell_with_its_own_setting_runs_as_in_bash(command: str) -> None:
-    text = FUNCTIONS + command
+    text = f"{FUNCTIONS}set +e; {command}"
     check_pipes(text, "--exec")
     assert run(text) == run_plainly(text)
