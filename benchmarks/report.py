@@ -101,6 +101,8 @@ def _prepare(benchmark: str, results: Results) -> str:
         return f"{Drains(rounds)}{node}"
     if benchmark == "memory" and isinstance(results, dict):
         return format_table(_summarize_memory(results))
+    if benchmark in ("transactions", "workflows") and isinstance(results, dict):
+        return format_table(_divide_by_first_row(results))
     if benchmark == "peers" and isinstance(results, dict):
         rows = {QUEUES[name].label: row for name, row in results.items()}
         return f"{format_table(rows)}\n\n{_list_losses(results)}"
@@ -136,6 +138,15 @@ def _summarize_memory(table: Table) -> Table:
         elif not all(math.isclose(row[column], default[column], rel_tol=MEMORY_TOLERANCE) for column in row):
             rows[f"{queue.title}, {queue.setup}"] = row
     return {label: {column: round(size) for column, size in row.items()} for label, row in rows.items()}
+
+
+def _divide_by_first_row(table: Table) -> Table:
+    """Return times as multiples of ours. The `outbox` and `resume` benchmarks publish our own in microseconds."""
+    first = next(iter(table.values()))
+    return {
+        label: {column.replace("µs", "time"): value / first[column] for column, value in row.items()}
+        for label, row in table.items()
+    }
 
 
 def _list_losses(table: Table) -> str:

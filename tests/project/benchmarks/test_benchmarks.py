@@ -115,6 +115,13 @@ def test_publishing_replaces_results_and_names_faster_peers(page: Path) -> None:
     assert "latency:** Huey (2.00 times as fast)\n" in text
 
 
+@pytest.mark.parametrize("benchmark", ["transactions", "workflows"])
+def test_comparison_with_database_queues_is_published_as_multiples_of_our_time(page: Path, benchmark: str) -> None:
+    table = {"shampoo_queue": {"step µs": 300.0}, "peer": {"step µs": 1350.0}}
+    report.publish(benchmark, table, report.Conditions("commit A.", ""))
+    assert re.search(r"step time \|\n.*\n\| shampoo_queue \| +1 \|\n\| +peer \| +4\.5 \|", page.read_text("utf-8"))
+
+
 def test_each_commit_is_stated_once_with_the_benchmarks_that_ran_on_it(page: Path) -> None:
     def publish(benchmark: str, commit: str) -> list[str]:
         report.publish(benchmark, {"threads": {"ratio": 1}}, report.Conditions(f"commit {commit}.", ""))
