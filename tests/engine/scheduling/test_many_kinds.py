@@ -67,9 +67,8 @@ def test_urgent_kinds_that_cannot_run_hide_no_other(queue: Queue, client: Client
 def test_kind_yields_to_a_competitor_behind_other_workers_kinds(client: Client) -> None:
     create(client, ("k5", 5), ("k5", 0), ("foreign", 5), ("alien", 5), ("k12", 3))
     create_backlog(client, "other")
-    reply = worker_claim(client, KINDS, 1)
-    assert (reply.kinds, reply.projects) == (["k5"], [""])
-    assert worker_claim(client, KINDS, 1, projects=("",)).kinds == ["k12"]
+    reply = worker_claim(client, KINDS, 44)  # each of the 22 turns gets two jobs
+    assert (reply.kinds[:2], reply.projects[:2]) == (["k5", "k12"], ["", ""])
 
 
 def test_project_with_one_kind_gets_its_turn(client: Client) -> None:
