@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue.util.masking import mask_credentials, mask_for_storage
 from shampoo_queue.util.masking.documents import mask_json
 
 AMOUNT = "\n\nWe will pay 9,000 EUR."
@@ -24,6 +25,27 @@ LINES = {
     f'private_key: "{KEY}"': 'private_key: "***"',
     f"SIGNING_KEY='{KEY}'": "SIGNING_KEY='***'",
     f'deploy --secret "{KEY}" now': 'deploy --secret "***" now',
+}
+LABELS = {
+    "Temporary password: Winter2027x": "Temporary password: ***",
+    "Password: correcthorsebattery": "Password: ***",
+    "- Your new PASSWORD:\tö!x.y, and it lasts a day": "- Your new PASSWORD:\t*** and it lasts a day",
+    "**Password:** Bold7pass1": "**Password:** ***",
+    "***Password:*** horse token=a": "***Password:*** *** token=***",
+    "__Password__: `horse`, then log in": "__Password__: `***`, then log in",
+    "Password\u00a0: «\u202fhorse\u202f»": "Password\u00a0: «\u202f***\u202f»",
+    "password: “horse” or so": "password: “***” or so",
+    'password: "correct horse" or so': 'password: "***" or so',
+    '<b>Password:</b>&nbsp;<x-y id="a">horse</x-y>Bye': '<b>Password:</b>&nbsp;<x-y id="a">***</x-y>Bye',
+    "Password:<br><code>horse<br>Bye": "Password:<br><code>***<br>Bye",
+    "Password: <horse> or so": "Password: *** or so",
+    "| Password: | horse | 9 |": "| Password: | *** | 9 |",
+    "\x1b[1mpasswd:\x1b[0m - horse": "\x1b[1mpasswd:\x1b[0m - ***",
+    "old password: horse, newPassword:mule": "old password: *** newPassword:***",
+    "Password: Password: horse": "Password: Password: ***",
+    "token=a<br>Password: horse": "token=*** ***",
+    "{'password':'horse','amount':9}": "{'password':'***','amount':9}",
+    "Your **passphrase:** correct horse, battery staple": "Your **passphrase:** ***",
 }
 
 
@@ -85,6 +107,59 @@ def test_escaped_name_is_still_a_secrets() -> None:
 @pytest.mark.parametrize("start", ["", "[" * 200_000], ids=["cut short", "too deep"])
 def test_other_text_is_masked_without_decoding(start: str) -> None:
     assert mask_json(start + r'{"a": "Cookie: hunter2\nhunter2", "b') == start + '{"a": "Cookie: ***", "b'
+
+
+@pytest.mark.parametrize(("line", "masked"), LABELS.items())
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+def test_password_is_masked_by_its_label(line: str, masked: str, end: str) -> None:
+    text, expected = f"Dear Zoë 🦊,{end}{line}{end}Goodbye", f"Dear Zoë 🦊,{end}{masked}{end}Goodbye"
+    assert mask_json(text) == mask(text) == expected
+    assert json.loads(mask([{"body": json.dumps({"letter": text})}])[0]["body"]) == {"letter": expected}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Choose a password:\nIt needs 12 letters.",
+        "**Passphrase:** \r\nAsk Ann.",
+        "Your password has expired: choose another. Passwords: never share them. Passport: X1",
+        "{'password': '', 'amount': 9000}",
+        'login failed with password: "***" for ann',
+        "A ***bold*** claim.\n*****",
+    ],
+)
+def test_text_without_a_password_stays(text: str) -> None:
+    assert mask(text) == text
+
+
+def test_errors_and_logs_keep_the_word_after_a_label() -> None:
+    text = "invalid password: try again\n**Passphrase:** too short"
+    assert mask_for_storage(text) == mask_credentials(text) == text
+
+
+@pytest.mark.parametrize(
+    ("text", "masked"),
+    [
+        (r'{"a": "https://a.example/?id=7\nPassword: hunter2 ok"}', '{"a": "https://a.example/?id=***: *** ok"}'),
+        (r'{"a": "token=hunter2\nhunter2", "token": {"b": 1}}', '{"a": "token=***", "token": "***"}'),
+        (r'{"a": "{\"b\": \"token=hunter2\"}", "token": 7}', r'{"a": "{\"b\": \"token=***\"}", "token": "***"}'),
+        ('\ufeff{"token": {"id": "hunter2"}}', '\ufeff{"token": "***"}'),
+    ],
+)
+def test_strict_mask_has_those_of_both_rules(text: str, masked: str) -> None:
+    assert mask_json(text, strict=True) == masked
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "unit",
+    ["password:", "password*", "passphrase:*", "password:<a ", "password:-", "password: a\n", '\\"', "*** "],
+)
+@pytest.mark.parametrize("start", ["password", "password: "])
+def test_labels_and_cuts_take_linear_time(start: str, unit: str) -> None:
+    """Quadratic time would exceed the test's timeout."""
+    text = json.dumps([{"password": "hunter2"}, start + unit * (2**20 // len(unit))])[:-2]
+    assert mask_json(text, truncated=True, strict=True).startswith('[{"password": "***"}, ')
 
 
 @pytest.mark.slow

@@ -1,8 +1,9 @@
 """Mask credentials, for logs, stored errors, previews and search.
 
 There are three ways: by `patterns` in any text, by position in `urls`, and by value if the secrets are `known`.
-`documents` applies the patterns to each string of a JSON document. It is not imported here, because it loads the
-contract, which `shampoo --version` must not.
+What is stored whole is masked only when it is shown: `documents` applies the patterns and `labels` to each string of a
+JSON document, and `excerpts` cuts one for length. They are not imported here, because they load the contract, which
+`shampoo --version` must not.
 
 A job chooses the text, so every pattern must take linear time: a match either fails before the next place where it
 could start, or succeeds and consumes all that it has read.
