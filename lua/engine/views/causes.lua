@@ -28,7 +28,8 @@ local function name_project(project)
   return project == '' and 'untagged work' or 'project ' .. project
 end
 
--- Returns the type and the text of the cause that a parent is. A parent is always in its dependent's project.
+-- Returns the type and the text of the cause that a parent is. A parent is always in its dependent's project, but the
+-- batch that a job has opened may be in another. The text must not tell a hidden batch from a deleted one.
 local function describe_parent(ctx, parent_id)
   local job = Views.job(ctx, parent_id)
   if job then
@@ -37,12 +38,13 @@ local function describe_parent(ctx, parent_id)
   end
   local batch = Batches.get_visible(ctx, parent_id)
   if not batch then
-    return 'parent_missing', parent_id .. ', which has been deleted'
+    return 'parent_missing', parent_id .. ', which is missing or outside your grants'
   end
   local stopping = Batches.count_stopping(ctx, batch)
   local pending, failed = Batches.count_pending(ctx, batch) + stopping, Batches.count_failed(ctx, batch) - stopping
   local counts = int(pending) .. ' pending and ' .. int(failed)
   local status = batch.status == 'open' and 'has not been closed' or 'has the status ' .. batch.status
+  status = batch.cancelled and 'was cancelled' or status
   local text = 'batch ' .. parent_id .. ' (' .. (batch.name or '') .. '), which ' .. status .. ', with ' .. counts
   return batch.status == 'open' and 'open_batch' or 'parent_batch', text .. ' failed'
 end

@@ -38,8 +38,8 @@ class Snippet:
     progress: Progress | None
 
 
-class _Pauses:
-    """Interrupts long work on payloads every `MASK_SECONDS`."""
+class Pauses:
+    """Interrupts long work on users' text every `MASK_SECONDS`."""
 
     def __init__(self) -> None:
         self._due_at = clock.now() + MASK_SECONDS
@@ -67,7 +67,7 @@ class PayloadSearch:
         has_layout = any(character.isspace() or character in _JSON_PUNCTUATION for character in text)
         self._normalize = _remove_layout if has_layout else str.casefold
         self._text = self._normalize(text)
-        self._pauses = _Pauses()
+        self._pauses = Pauses()
         self.searched = 0
 
     def read(self, cursor: str, _count: int) -> Operation[ListingStep[JobInfo]]:
@@ -138,7 +138,7 @@ def _read_masked(scope: Scope, jobs: Sequence[JobInfo], payload_bytes: int) -> O
         return []
     rows = yield from run_query(scope, "job_previews", str(payload_bytes), *(job.job_id for job in jobs))
     snippets = []
-    pauses = _Pauses()
+    pauses = Pauses()
     for progress, start, size in rows:
         yield from pauses.take_if_due()
         truncated = len(start) < size

@@ -103,6 +103,7 @@ class Selection:
     events: dict[str, int] = field(default_factory=dict)
     sample: list[JobInfo] = field(default_factory=list)  # the first 20 jobs
     projects: set[str] = field(default_factory=set)  # those of all the jobs
+    messages: set[str] = field(default_factory=set)  # the IDs of the jobs' messages, if the filter has a cause
     cancelled: int = 0  # how many of the jobs were taken only because of `with_cancelled`
     partial: bool = False  # the search stopped at a limit, so more jobs may match
 
@@ -360,6 +361,8 @@ def select_jobs(
             selection.events |= {job.job_id: job.last_event if guarded else 0 for job in jobs}
             if with_cancelled:
                 selection.cancelled += sum(not where.may_select(job) for job in jobs)
+            if where.cause:
+                selection.messages |= {identify_message(job, where.cause) for job in jobs}
             selection.projects |= {job.project for job in jobs}
             selection.sample = [*selection.sample, *jobs][:_SAMPLE_SIZE]
             report("jobs found", len(selection.events), 0)

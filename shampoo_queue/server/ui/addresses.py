@@ -4,7 +4,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from shampoo_queue.contract.errors import InvalidArgument
+from starlette.responses import Response
+
+from shampoo_queue.contract.errors import CallError, InvalidArgument
 from shampoo_queue.contract.text import encode_id, parse_id_prefix, trim_pasted
 from shampoo_queue.operations import plans
 from shampoo_queue.operations.queries import records, short_ids
@@ -68,6 +70,12 @@ async def complete_id(page: Page, name: str, prefix: str) -> str | None:
     if len(found) > 1:
         raise InvalidArgument(f"several IDs start with {prefix}; paste the full ID")
     return found.pop() if found else None
+
+
+def refuse_filters(page: Page, listing: str, error: CallError, **form: Any) -> Response:
+    """Show the form of a list's filters with what was typed, and why there is no list."""
+    filters = page.read_filters(*JOB_FILTERS)
+    return page.render("refused_filter.html", live=False, error=error, listing=listing, filters=filters, **form)
 
 
 def to_arguments(filters: Mapping[str, str]) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from urllib.parse import quote, urlencode
 
+from shampoo_queue.contract.errors import CallError
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.results import JobInfo, format_time
 from shampoo_queue.operations.batches import format_rate
@@ -15,12 +16,13 @@ from shampoo_queue.server.ui.untrusted import (
     format_diff,
     format_inline_code,
     format_output,
+    format_payload,
     format_saved,
+    format_sentence,
     format_untrusted,
     format_untrusted_block,
 )
 from shampoo_queue.util.durations import format_duration, format_timer
-from shampoo_queue.util.json_text import indent_json
 from shampoo_queue.util.masking import mask_credentials
 
 _EVENT_TONES = {
@@ -37,6 +39,18 @@ _EVENT_TONES = {
     "token.revoked": "revoked",
     "principal.disabled": "failed",
 }
+# The fixed messages of these errors are written for programs.
+_PLAIN_ERRORS = {"denied": "not allowed", "unknown_lane": "lane not found"}
+
+
+def name_error(error: CallError | type[CallError]) -> str:
+    """Return what a page calls an error, without its details."""
+    return _PLAIN_ERRORS.get(error.code, error.base_message)
+
+
+def format_error(error: CallError) -> str:
+    """Return an error's message for a page."""
+    return name_error(error) + error.message.removeprefix(error.base_message)
 
 
 def format_milliseconds(milliseconds: float | None) -> str:
@@ -152,6 +166,7 @@ def build_plan_url(name: str) -> str:
 
 FILTERS: dict[str, Callable[..., object]] = {
     "untrusted": format_untrusted,
+    "sentence": format_sentence,
     "untrusted_block": format_untrusted_block,
     "masked": mask_credentials,
     "project_filter": lambda project: {"project": project} if project else {"untagged": "1"},
@@ -159,7 +174,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "only": lambda filters, *names: {name: filters[name] for name in names if name in filters},
     "with_error": spell_out_cause,
     "for_jobs": convert_group_filters,
-    "indent_json": indent_json,
+    "payload": format_payload,
     "saved": format_saved,
     "output": format_output,
     "diff": format_diff,
@@ -180,6 +195,8 @@ FILTERS: dict[str, Callable[..., object]] = {
     "remaining": format_remaining,
     "age": format_age,
     "humanize": lambda name: name.replace("_", " "),
+    "error_name": name_error,
+    "error_message": format_error,
     "applied_to": describe_action,
     "label": label_event,
     "tone": get_event_tone,

@@ -10,6 +10,7 @@ from starlette.responses import Response
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError, InvalidArgument, JobChanged, ParentFailed, Unauthenticated
 from shampoo_queue.server.safe_logging import report_internal_error
+from shampoo_queue.server.ui.filters import name_error
 from shampoo_queue.server.ui.outcomes import Outcome, identify_submission
 from shampoo_queue.server.ui.rendering import Page, check_address, redirect
 
@@ -74,7 +75,7 @@ def describe_error(error: CallError) -> Outcome:
     details = [detail] if detail else []
     if error.outcome_unknown:
         return Outcome(f"This may or may not have been done: {error.base_message}.", details, is_refusal=True)
-    return Outcome(f"Rejected: {error.base_message}.", details, is_refusal=True)
+    return Outcome(f"Rejected: {name_error(error)}.", details, is_refusal=True)
 
 
 def refuse_outdated(news: str, details: Iterable[str] = ()) -> Outcome:

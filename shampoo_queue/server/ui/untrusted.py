@@ -6,7 +6,8 @@ from functools import partial
 
 from markupsafe import Markup, escape
 
-from shampoo_queue.util.json_text import lay_out
+from shampoo_queue.util.json_text import indent_json, lay_out
+from shampoo_queue.util.masking.excerpts import Excerpt
 from shampoo_queue.util.screen import render_output
 
 # Characters that Python considers printable but that render as nothing: fillers and variation selectors.
@@ -29,37 +30,54 @@ _EMOJI = re.compile(
 _EMOJI_OR_SPACING = re.compile(
     f"{_EMOJI.pattern}|[\u00a0\u2000-\u200a\u202f\u205f\u2800\u3000]|(?<=[\u0600-\u0dff])[\u200c\u200d]"
 )
+_LOCALE_SPACES = "\u00a0\u202f\u2009"  # as in an amount of money
 _MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
 _CODE_POINT = re.compile(r"‹U\+(?!D[89A-F]..›)((?:10|[0-9A-F])?[0-9A-F]{4})›")  # any but a surrogate
 _CODE_SPAN = re.compile("``?([^`]+)``?")
 _DIFF_STYLES = {"diff --git ": "file", "+": "added", "-": "removed", "@@": "hunk"}
 
 
-def format_untrusted(value: object, max_length: int = 160, placeholder: str = "") -> Markup:
-    """Render untrusted text on one line: escaped, truncated, bidi-isolated, with invisible characters revealed."""
+def format_untrusted(value: object, max_length: int = 160, placeholder: str = "", *, spaces: str = "") -> Markup:
+    """Render untrusted text on one line: escaped, truncated, bidi-isolated, with invisible characters revealed.
+
+    By default that includes all unusual ``spaces``, so that two names which differ also look different.
+    """
     text = "" if value is None else str(value)
     if not text and placeholder:
         return Markup('<span class="placeholder">{}</span>').format(placeholder)
     if not text:
         return Markup("")
-    line = _reveal_invisible(text[:max_length])
+    line = _reveal_invisible(text[:max_length], spaces=spaces)
     if len(text) > max_length:
         line += "…"
     line = re.sub(r"\A | \Z", "‹U+0020›", line)
     return Markup('<bdi class="untrusted">{}</bdi>').format(re.sub(r"[\t\n]", " ", line))
 
 
+def format_sentence(value: object, max_length: int = 160, placeholder: str = "") -> Markup:
+    """Like `format_untrusted`, for an error or a reason, which may have the spaces that a locale writes."""
+    return format_untrusted(value, max_length, placeholder, spaces=_LOCALE_SPACES)
+
+
 def format_untrusted_block(text: str) -> Markup:
     """Render untrusted text with its line breaks."""
-    return escape(_reveal_invisible(text.replace("\r\n", "\n")))
+    return escape(_reveal_invisible(text.replace("\r\n", "\n"), spaces=_LOCALE_SPACES))
 
 
-def format_saved(text: str) -> Markup:
+def format_payload(excerpt: Excerpt) -> Markup:
+    """Render a payload or a result."""
+    return format_untrusted_block(indent_json(excerpt.text, truncated=excerpt.truncated))
+
+
+def format_saved(excerpt: Excerpt) -> Markup:
     """Render a step, value or message. A string's paragraphs get a frame, so that they cannot pass for other fields."""
     line, prose = Markup("{}{}\n"), Markup('<span class="paragraphs">{1}\n</span>')
-    parts = lay_out(text)
+    *parts, last = lay_out(excerpt.text, truncated=excerpt.truncated, ends_in_prose=excerpt.ends_in_prose)
+    if excerpt.truncated:  # the cut may have split a CRLF
+        last = last._replace(text=last.text.removesuffix("\r") + "…")
     return Markup("").join(
-        (prose if part.is_prose else line).format(part.indent, format_untrusted_block(part.text)) for part in parts
+        (prose if part.is_prose else line).format(part.indent, format_untrusted_block(part.text))
+        for part in [*parts, last]
     )
 
 
@@ -73,16 +91,19 @@ def format_diff(text: str) -> Markup:
     lines = []
     for line in text.split("\n"):
         style = next((style for start, style in _DIFF_STYLES.items() if line.startswith(start)), "same")
-        lines.append(Markup('<span class="{}">{}\n</span>').format(style, format_untrusted_block(line)))
+        lines.append(Markup('<span class="{}">{}\n</span>').format(style, _reveal_invisible(line)))
     return Markup("").join(lines)
 
 
-def _reveal_invisible(text: str, harmless: re.Pattern[str] = _EMOJI) -> str:
-    """Replace control characters, invisible characters and excess combining marks with their code points."""
-    return _UNUSUAL_RUN.sub(partial(_reveal_run, harmless), text)
+def _reveal_invisible(text: str, harmless: re.Pattern[str] = _EMOJI, spaces: str = "") -> str:
+    """Replace control characters, invisible characters and excess combining marks with their code points.
+
+    One of ``spaces`` stays if it stands alone between visible characters.
+    """
+    return _UNUSUAL_RUN.sub(partial(_reveal_run, harmless, spaces), text)
 
 
-def _reveal_run(harmless: re.Pattern[str], run: re.Match[str]) -> str:
+def _reveal_run(harmless: re.Pattern[str], spaces: str, run: re.Match[str]) -> str:
     kept = {position for match in harmless.finditer(run.string, *run.span()) for position in range(*match.span())}
     result = []
     # At the start of the text, allow no combining marks. They would attach to whatever precedes the text on the page.
@@ -92,12 +113,19 @@ def _reveal_run(harmless: re.Pattern[str], run: re.Match[str]) -> str:
             marks += 1
         else:
             marks = 0
-        visible = position in kept or (character.isprintable() and character not in _INVISIBLE)
+        visible = position in kept or _is_visible(character)
+        if character in spaces and 0 < position < len(run.string) - 1:
+            before, after = run.string[position - 1], run.string[position + 1]
+            visible = (position - 1 in kept or _is_visible(before)) and _is_visible(after)
         if visible and marks <= _MAX_COMBINING_MARKS:
             result.append(character)
         else:
             result.append(f"‹U+{ord(character):04X}›")
     return "".join(result)
+
+
+def _is_visible(character: str) -> bool:
+    return character.isprintable() and character != " " and character not in _INVISIBLE
 
 
 def restore_invisible(text: str) -> str:

@@ -323,7 +323,7 @@ def test_actions_reject_anonymous_users_and_other_sessions(
 def test_invalid_action_is_rejected(queue: Queue, ada: Browser) -> None:
     job_id = create_claimed_job(queue)
     for path in (f"/ui/jobs/{job_id}/explode", "/ui/lanes/x/explode", "/ui/lanes/x/state", "/ui/jobs/x/release"):
-        assert re.match("Rejected: .*(not found|unknown_lane)", ada.submit(path))
+        assert re.match("Rejected: .*not found", ada.submit(path))
     assert ada.submit(f"/ui/jobs/{job_id}/release", fence="1e3") == "Rejected: invalid argument."
     assert ada.submit(f"/ui/jobs/{job_id}/fail", result_ref="x" * 3_000) == "Rejected: invalid argument."
 

@@ -121,10 +121,7 @@ def test_rejected_review_or_comment_writes_neither(queue: Queue, boss: Client, s
     ada, star = sign_in("ada", "p"), sign_in("star", "*")
     path, event = f"/ui/lanes/{submitted}/review", get_version(queue, submitted)
     assert ada.submit(path, event=event, decision="submit", text="again") == "Rejected: review closed."
-    assert (
-        star.submit(path, event=event, decision="approve", text="no explicit grant")
-        == "Rejected: outside client scope."
-    )
+    assert star.submit(path, event=event, decision="approve", text="no explicit grant") == "Rejected: not allowed."
     assert "<textarea" not in star.get(f"/ui/lanes/{submitted}").text
     assert ada.submit(path, event=event, decision="approve", text="é" * 8_193) == "Rejected: invalid argument."
     assert boss.lane(submitted).note_count == 0

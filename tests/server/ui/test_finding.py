@@ -222,11 +222,12 @@ def test_link_to_a_group_that_ends_in_a_space_lists_no_other(ada: Browser, boss:
 
 
 def test_text_is_found_as_a_page_shows_it(ada: Browser, boss: Client) -> None:
-    boss.enqueue(kind="k", project="p", payload='{"price":"10\u00a0EUR"}')
+    boss.enqueue(kind="k", project="p", payload='{"price":"10\u00a0EUR","to":"a\u200bb"}')
     job_id = boss.fail(boss.job_claim(), reason="1 validation error\nemail is missing").job_id
-    for shown in ("10‹U+00A0›EUR", "validation error email is"):
+    for shown in ("10\u00a0EUR", "a‹U+200B›b", "validation error email is"):
         assert shown in check_page(ada.get(f"/ui/jobs/{job_id}")).text
         assert list_job_ids(ada, f"/ui/jobs?{urlencode({'search': shown})}") == {job_id}
+    assert list_job_ids(ada, "/ui/jobs?search=10+EUR") == {job_id}
 
 
 def test_short_ids_that_pages_show_are_found(queue: Queue, ada: Browser, boss: Client, sign_in: SignIn) -> None:

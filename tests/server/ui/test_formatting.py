@@ -83,8 +83,19 @@ INVISIBLE = [
 
 def test_invisible_characters_are_revealed() -> None:
     for c in INVISIBLE:
-        for html in (untrusted.format_untrusted(f"a{c}b"), untrusted.format_untrusted_block(f"a{c}b")):
-            assert f"a‹U+{ord(c):04X}›b" in html
+        for render in (untrusted.format_untrusted, untrusted.format_diff, untrusted.format_untrusted_block):
+            is_space = c == "\u00a0" and render is untrusted.format_untrusted_block
+            assert is_space or f"a‹U+{ord(c):04X}›b" in render(f"a{c}b")
+
+
+@pytest.mark.parametrize("space", ["\u00a0", "\u202f", "\u2009"])
+def test_space_of_a_locale_is_kept_only_alone_between_visible_characters(space: str) -> None:
+    amount = f"4{space}900,00{space}€"
+    assert untrusted.format_untrusted_block(amount) == amount and amount in untrusted.format_sentence(amount)
+    for template in ("_a", "a_", "a__b", "a _b", "a_ b", "a\n_b", "a_\nb", "a_\tb", "a\u200b_b", "a_\u3164b"):
+        assert space not in untrusted.format_untrusted_block(template.replace("_", space))
+    assert space not in untrusted.format_untrusted(f"a{space}name")
+    assert untrusted.format_untrusted_block("4900\b\b") == "4900‹U+0008›‹U+0008›"
 
 
 @pytest.mark.parametrize("plain", ["naïve", "Zoë 🦊 日本語 한국어", "हिन्दी", "e\u0301\u0302\u0303", "ไม่มี", "a  b"])

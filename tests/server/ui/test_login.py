@@ -153,7 +153,7 @@ def test_other_scopes_cannot_sign_in(queue: Queue, anonymous: Browser, scope: To
     token = issue_token(queue, scope)
     response = anonymous.post("/ui/sign-in", token=token)
     assert response.status_code == 403
-    assert "outside client scope" in response.text
+    assert "not allowed: the dashboard requires a token with the ops:read" in response.text
     assert token not in response.text
     assert "set-cookie" not in response.headers
 

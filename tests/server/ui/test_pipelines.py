@@ -1,5 +1,6 @@
 """Following a job and the batches that it has opened, and cancelling or retrying them."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ from tests.server.ui.driver import VIEWPORTS, name_pictures, run_driver
 from tests.server.ui.helpers import Browser, SignIn, check_page, find_link, list_job_ids
 from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
-from tests.support.queue import Queue
+from tests.support.queue import Clock, Queue
 
 
 @pytest.fixture
@@ -72,6 +73,45 @@ def test_neither_names_the_other_to_who_sees_only_one(client: Client, bob: Brows
     assert batch_id not in bob.get(f"/ui/jobs/{claim.job_id}").text
     assert claim.job_id not in eve.get(f"/ui/batches/{batch_id}").text
     assert claim.job_id not in eve.send(eve.find_form(f"/ui/jobs/{child}", "Retry")).text
+
+
+def test_wait_for_a_hidden_batch_is_told_truly(client: Client, bob: Browser) -> None:
+    claim = start_filler(client)
+    batch_id = client.batch_create("secret name", project="q", from_job=claim.job_id, fence=claim.fence).batch_id
+    client.enqueue(kind="k", project="q", batch_id=batch_id)
+    client.batch_close(batch_id)
+    suspend(client, claim, batch_id)
+    path = f"/ui/jobs/{claim.job_id}"
+    text = check_page(bob.get(path)).text
+    assert f"{batch_id}, which is missing or outside your grants." in text and "secret name" not in text
+    assert re.search('class="flash[^>]*>Any unfinished batches that it has opened are cancelled', bob.get(path).text)
+    bob.send(bob.find_form(path, "Cancel job"))
+    clear(client, batch_id)
+    assert client.batch(batch_id).cancelled
+
+
+@pytest.mark.parametrize("has_stopped", [False, True])
+def test_parent_calls_its_cancelled_batch_cancelled(client: Client, bob: Browser, has_stopped: bool) -> None:
+    job_id, batch_id = start(client, 1)
+    child = client.job_claim(kind="k")
+    client.batch_cancel(batch_id)
+    if has_stopped:
+        client.fail(child)
+    text = check_page(bob.get(f"/ui/jobs/{job_id}")).text
+    assert "pages cancelled" in text and "status running" not in text and "pending jobs: pages" not in text
+
+
+def test_batch_that_is_stopping_has_no_estimate(client: Client, bob: Browser, clock: Clock) -> None:
+    batch_id, _ = fill(client, 4)
+    for _ in range(2):
+        clock.advance(1)
+        finish(client, "completed")
+    client.job_claim(kind="k")
+    assert " s left" in bob.get("/ui/batches").text
+    client.batch_cancel(batch_id)
+    for path in ("/ui/batches", f"/ui/batches/{batch_id}"):
+        text = check_page(bob.get(path)).text
+        assert "waits for 1 job to stop" in text and " s left" not in text
 
 
 @pytest.mark.costly

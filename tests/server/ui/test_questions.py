@@ -12,7 +12,7 @@ from tests.server.ui.helpers import MARKUP, Browser, SignIn, check_page, find_li
 from tests.support.cli import Cli, on_terminal, plain
 from tests.support.http_server import RunningServer
 from tests.support.queue import Clock, Queue
-from tests.support.waiting import ask
+from tests.support.waiting import ask, wait_for
 
 LETTER = "Refund for order 77.\n\nReturn authorization: RMA-12\n\nWe will pay 9,000 EUR."
 MASKED = LETTER.replace("RMA-12", "***")
@@ -51,7 +51,7 @@ def test_entry_without_a_credential_has_no_notice(boss: Client, ada: Browser) ->
     assert '"stars": "***"' in text and "masked" not in text
 
 
-def test_start_of_a_long_entry_is_masked_without_decoding(boss: Client, ada: Browser) -> None:
+def test_start_of_a_long_entry_is_masked_and_leads_to_the_whole(boss: Client, ada: Browser) -> None:
     path = f"/ui/jobs/{ask(boss, steps={'draft': {'password': 'hunter2', 'letter': LETTER, 'more': 'x' * 20_000}})}"
     text = check_page(ada.get(path)).text
     assert "only the start" in text and "A part is masked" in text and not re.search("hunter2|RMA-12", text)
@@ -133,6 +133,43 @@ def test_second_approver_learns_who_has_answered(boss: Client, ada: Browser, has
     )
     text = check_page(response).text
     assert "'approval' was already sent by boss" in text and "Next waiting job" in text and "terminal" not in text
+
+
+@pytest.mark.parametrize("then", ["runs", "waits again", "completes"])
+def test_answer_after_the_timeout_says_so(boss: Client, ada: Browser, clock: Clock, then: str) -> None:
+    form = ada.find_form(f"/ui/jobs/{ask(boss, timeout=60)}", "Answer true")
+    clock.advance(61)
+    claim = boss.job_claim()
+    assert boss.execute(receive_text(boss.caller, claim, "approval", 60)).status == "timed_out"
+    if then == "waits again":
+        wait_for(boss, claim, "escalation")
+    elif then == "completes":
+        boss.complete(claim)
+    assert "The job's wait timed out at" in check_page(ada.send(form)).text
+
+
+@pytest.mark.parametrize("before", ["cancel", "answer"])
+def test_wait_that_ended_early_has_not_timed_out(boss: Client, ada: Browser, clock: Clock, before: str) -> None:
+    job_id = ask(boss, timeout=60)
+    form = ada.find_form(f"/ui/jobs/{job_id}", "Answer true")
+    if before == "cancel":
+        boss.cancel(job_id)
+    else:
+        boss.send(job_id, "approval", False)
+    clock.advance(61)
+    text = check_page(ada.send(form)).text
+    assert "Nothing was done" in text and "timed out" not in text
+
+
+def test_way_back_leads_to_the_same_page_of_the_inbox(boss: Client, ada: Browser, clock: Clock) -> None:
+    for number in range(53):
+        clock.advance(1)
+        ask(boss, kind="late" if number >= 50 else "early")
+    second_page = find_link(ada, "/ui/inbox?project=p", "Later")
+    path = find_link(ada, second_page, "late")
+    answered = ada.send(ada.find_form(path, "Answer true")).url.raw_path.decode()
+    following = ada.get(find_link(ada, answered, "Next waiting job")).headers["location"]
+    assert {find_link(ada, each, "Back to the inbox") for each in (path, answered, following)} == {second_page}
 
 
 def test_run_now_is_not_offered_for_a_wait(boss: Client, ada: Browser) -> None:

@@ -17,7 +17,7 @@ from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.queries.triage import Selection, date_cancel_reason
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.addresses import JOB_FILTERS, to_arguments
-from shampoo_queue.server.ui.filters import format_job_count
+from shampoo_queue.server.ui.filters import format_job_count, name_error
 from shampoo_queue.server.ui.forms import Form, read_priority
 from shampoo_queue.server.ui.outcomes import RESULT_PATH, Outcome
 from shampoo_queue.server.ui.pages.job import add_dependents
@@ -120,7 +120,7 @@ def _read_selection(form: Form) -> Selection:
 
 def _describe_skipped(rejected: Iterable[tuple[str, str]]) -> list[str]:
     """Return a sentence for each error among pairs of a job's ID and an error code."""
-    counts = Counter(ERRORS_BY_CODE[code].base_message for _, code in rejected)
+    counts = Counter(name_error(ERRORS_BY_CODE[code]) for _, code in rejected)
     return [f"{format_job_count(count)} skipped: {message}." for message, count in counts.items()]
 
 

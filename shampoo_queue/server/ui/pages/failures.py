@@ -4,19 +4,23 @@ from typing import Any
 
 from starlette.responses import Response
 
+from shampoo_queue.contract.errors import BatchNotFound, InvalidArgument
 from shampoo_queue.operations.queries import records, triage
 from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.reports import explain
 from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.server.ui import choices
-from shampoo_queue.server.ui.addresses import read_typed_filters, to_arguments
+from shampoo_queue.server.ui.addresses import read_typed_filters, refuse_filters, to_arguments
 from shampoo_queue.server.ui.rendering import Page
 
 
 async def show_failures(page: Page) -> Response:
     """Show failures by cause or, with ``cause``, one group and its latest error."""
-    filters = await read_typed_filters(page, "status", "kind", "project", "untagged", "batch", "error")
-    failures = await page.shared.run(triage.group_failures, **to_arguments(filters))
+    try:
+        filters = await read_typed_filters(page, "status", "kind", "project", "untagged", "batch", "error")
+        failures = await page.shared.run(triage.group_failures, **to_arguments(filters))
+    except (BatchNotFound, InvalidArgument) as error:
+        return refuse_filters(page, "failures", error, statuses=triage.FAILURE_FILTERS)
     values: dict[str, Any] = page.read_filters("cause") | {"failures": failures, "filters": filters}
     values["statuses"] = triage.FAILURE_FILTERS
     values["can_operate"] = await choices.can_operate(page.user)

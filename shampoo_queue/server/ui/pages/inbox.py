@@ -1,6 +1,7 @@
 """The jobs that wait for a message: their list, the way from one to the next, and the answer."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
 from typing import Any
 
 from starlette.responses import Response
@@ -12,13 +13,14 @@ from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.reports.counts import count_queues
 from shampoo_queue.server.ui.addresses import PAGE_SIZE, describe_paging, read_typed_filters
-from shampoo_queue.server.ui.filters import build_job_url, format_query
+from shampoo_queue.server.ui.filters import build_job_url, format_datetime, format_iso, format_query
 from shampoo_queue.server.ui.forms import Form, read_number, read_text, refuse_outdated
 from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.rendering import Page, redirect
 
 _FILTERS = ("waiting_for", "kind", "project")
 _MESSAGE_FORMS = ("send", "answer", "answer-json")
+_EXPLAINING_EVENTS = 1_000  # how many are read to say why an answer came too late
 
 
 async def show_inbox(page: Page) -> Response:
@@ -51,9 +53,10 @@ async def _count_waiting(page: Page, filters: Mapping[str, str]) -> tuple[int, b
 def find_place(page: Page, job: JobInfo | None = None) -> dict[str, Any]:
     """Return the query parameters that keep a job's place in the inbox, also once it has been answered.
 
-    They are the inbox's filters, and ``after``, the cursor of the jobs behind it. A job that never waited has none.
+    They are the inbox's filters, the ``cursor`` of its page, and ``after``, the cursor of the jobs behind it.
+    A job that never waited has none.
     """
-    place = page.read_filters(*_FILTERS, "after")
+    place = page.read_filters(*_FILTERS, "cursor", "after")
     if job and job.waiting_since:
         place.setdefault("after", f"{round(job.waiting_since.timestamp() * 1000)}:{job.job_id}")
     return place
@@ -65,8 +68,10 @@ async def open_next(page: Page) -> Response:
     listing = await page.user.run(
         records.list_jobs, waiting=True, brief=True, limit=1, cursor=page.get("after"), **filters
     )
-    path = build_job_url(listing.entries[0].job_id) if listing.entries else "/ui/inbox"
-    return redirect(page.request, path + format_query(filters))
+    if not listing.entries:
+        return redirect(page.request, "/ui/inbox" + format_query(filters))
+    query = format_query(filters | page.read_filters("cursor"))
+    return redirect(page.request, build_job_url(listing.entries[0].job_id) + query)
 
 
 async def send_message(page: Page, form: Form, job_id: str, action: str, event: str) -> Outcome:
@@ -84,14 +89,33 @@ async def send_message(page: Page, form: Form, job_id: str, action: str, event: 
         sent = await page.user.execute(page.user.controls.send(job_id, name, values.parse_typed(text), event=version))
     except (JobChanged, JobAlreadyTerminal) as error:
         news = "the job has changed" if isinstance(error, JobChanged) else "the job has ended"
-        return refuse_outdated(news, await _name_sender(page, job_id, name, version))
+        events = (await page.user.run(history.job_history, job_id, limit=_EXPLAINING_EVENTS)).entries
+        reasons = _name_sender(events, name, version)
+        if not reasons and action != "send":  # that form is for any deferred job, whose delay is no timeout
+            reasons = _report_timeout(events, version)
+        return refuse_outdated(news, reasons)
     details = [f"The job still waits for another message: {sent.waiting_for!r}."] if sent.waiting_for else []
     return Outcome("The job already has this message." if sent.duplicate else "Message sent.", details)
 
 
-async def _name_sender(page: Page, job_id: str, name: str, version: int) -> list[str]:
-    """Return a sentence on who has sent this message since the event ``version``, if the latest events show it."""
-    for event in (await page.user.run(history.job_history, job_id)).entries:
+def _name_sender(events: Sequence[history.Event], name: str, version: int) -> list[str]:
+    """Return a sentence on who has sent this message since the event ``version``, if the events show it."""
+    for event in events:
         if event.id > version and (event.event, event.reason) == ("job.message_sent", name):
             return [f"The message {name!r} was already sent by {event.actor}."]
     return []
+
+
+def _report_timeout(events: Sequence[history.Event], version: int) -> list[str]:
+    """Return a sentence if the wait that the job was in at the event ``version`` has lasted until its timeout.
+
+    No event records a timeout, and a job that completes forgets it. But nothing then came before the deferral's end.
+    """
+    deferral = next((event for event in events if event.id <= version and event.event == "job.deferred"), None)
+    later = [event for event in events if event.id > version]
+    if not (deferral and deferral.delay_ms and later):
+        return []
+    deadline = datetime.fromisoformat(deferral.at) + timedelta(milliseconds=deferral.delay_ms)
+    if datetime.fromisoformat(later[-1].at) < deadline:
+        return []
+    return [f"The job's wait timed out at {format_datetime(format_iso(deadline))} UTC."]

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import groupby, islice
 
 from starlette.datastructures import URL
@@ -19,11 +20,14 @@ from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.filters import build_batch_url, format_job_count
 from shampoo_queue.server.ui.forms import Form, read_number, read_priority
 from shampoo_queue.server.ui.outcomes import Outcome
-from shampoo_queue.server.ui.pages.batches import is_batch
+from shampoo_queue.server.ui.pages.batches import is_batch, read_own_batches
 from shampoo_queue.server.ui.pages.inbox import find_place
 from shampoo_queue.server.ui.rendering import Page, read_address, redirect
+from shampoo_queue.util.masking.excerpts import Excerpt, count_characters, take_excerpt
+from shampoo_queue.util.masking.patterns import CONTEXT_CHARS
 
 _PAYLOAD_PREVIEW_BYTES = 16_384
+_RESULT_PREVIEW_CHARS = 16_384
 # Enough pages to read a log of the maximum size, even if each page is one entry short of full. Without a limit,
 # `show_log` might never finish for a job that keeps writing.
 _MAX_LOG_PAGES = limit("log") // (limit("log_page") - limit("log_entry")) + 1
@@ -44,14 +48,15 @@ async def show_job(page: Page, job_id: str) -> Response:
     """Show a job's fields, latest output, payload and history, and explain whether it can be claimed."""
     before = page.get("before")
     try:
-        detail = await page.user.run(records.preview_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
+        detail = await page.user.run(records.preview_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES + CONTEXT_CHARS)
     except JobNotFound:
         if await is_batch(page.user, job_id):  # a job's page links to its parents without knowing which are batches
             return redirect(page.request, build_batch_url(job_id))
         raise
     explanation = await page.user.run(explain.observe_job, job_id)
     role = await page.user.verify()
-    group_delayed = bool(explanation.group_delayed_until)
+    actions = choices.list_job_actions(page.user, role, detail.job, group_delayed=bool(explanation.group_delayed_until))
+    may_unmask = await choices.can_operate(page.user)
     latest = await page.user.run(history.job_history, job_id)
     place = find_place(page, detail.job)
     return page.render(
@@ -66,11 +71,24 @@ async def show_job(page: Page, job_id: str) -> Response:
         events=await page.user.run(history.job_history, job_id, cursor=before) if before else latest,
         # This is read after the job's version, so that no form has a version that is newer than what the page shows.
         saved=await page.user.run(saved.read_saved, job_id, last=_SAVED_ENTRIES, max_bytes=_SAVED_BYTES),
-        may_unmask=await choices.can_operate(page.user),
+        may_unmask=may_unmask,
         may_still_run=choices.may_still_run(detail.job, latest.entries),
         before=before,
-        actions=choices.list_job_actions(page.user, role, detail.job, group_delayed=group_delayed),
+        own_batches=await page.user.run(read_own_batches, detail.job),
+        actions=actions,
+        excerpts=_take_excerpts(detail, unmasked=may_unmask or bool(actions)),
     )
+
+
+def _take_excerpts(detail: records.JobPreview, *, unmasked: bool) -> dict[str, Excerpt]:
+    """Return what the page shows of a job's ``payload`` and ``result``. It masks all that a list or a step would."""
+    take = partial(take_excerpt, unmasked=unmasked, strict=True)
+    payload_length = count_characters(detail.payload, _PAYLOAD_PREVIEW_BYTES)
+    result, end = detail.job.result or "", _RESULT_PREVIEW_CHARS + CONTEXT_CHARS
+    return {
+        "payload": take(detail.payload, payload_length, has_more=detail.truncated),
+        "result": take(result[:end], _RESULT_PREVIEW_CHARS, has_more=len(result) > end),
+    }
 
 
 async def show_saved(page: Page, job_id: str) -> Response:

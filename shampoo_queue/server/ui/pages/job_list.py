@@ -8,6 +8,7 @@ from urllib.parse import urlencode
 from starlette.responses import Response
 
 from shampoo_queue.contract import JobInfo
+from shampoo_queue.contract.errors import BatchNotFound, InvalidArgument
 from shampoo_queue.contract.text import clean_id, encode_id, parse_id_prefix
 from shampoo_queue.operations.queries import paging, records, short_ids, triage
 from shampoo_queue.operations.queries.causes import CAUSE_PATTERN
@@ -20,6 +21,7 @@ from shampoo_queue.server.ui.addresses import (
     complete_id,
     describe_paging,
     read_typed_filters,
+    refuse_filters,
     to_arguments,
 )
 from shampoo_queue.server.ui.filters import build_batch_url, build_job_url, build_lane_url
@@ -40,6 +42,18 @@ async def show_jobs(page: Page) -> Response:
     text = page.request.query_params.get("id", "").strip()
     if text:
         return redirect(page.request, await _locate(page, text))
+    has_failures_only = bool(page.read_filters("cause", "error"))
+    form: dict[str, Any] = {
+        "statuses": triage.FAILURE_FILTERS if has_failures_only else records.STATUS_FILTERS,
+        "linked_filters": page.read_filters(*_LINKED_FILTERS),
+    }
+    try:
+        return await _render_jobs(page, form)
+    except (BatchNotFound, InvalidArgument) as error:
+        return refuse_filters(page, "jobs", error, **form)
+
+
+async def _render_jobs(page: Page, form: Mapping[str, Any]) -> Response:
     filters = await read_typed_filters(page, *JOB_FILTERS)
     id_matches = short_ids.IdMatches()
     if not page.get("cursor"):
@@ -64,14 +78,13 @@ async def show_jobs(page: Page) -> Response:
         snippets=await page.user.run(read_snippets, [*listing.entries, *found["failed_jobs"]]),
         searched=listing.searched,
         id_matches=id_matches,
-        statuses=triage.FAILURE_FILTERS if filters.keys() & {"cause", "error"} else records.STATUS_FILTERS,
         order=_describe_order(filters),
         **found,
         error_filters=error_filters,
         has_more_errors=has_more_errors,
-        linked_filters=page.read_filters(*_LINKED_FILTERS),
         bulk_actions=bulk_actions,
         is_paused="kind" in filters and await _is_paused(page, filters["kind"]),
+        **form,
         **pages,
     )
 
