@@ -13,4 +13,4 @@ resources:
 images:
   - name: shampoo_queue
     newName: registry.example.org/shampoo_queue
-    newTag: 5.0.0
+    newTag: 5.1.0
