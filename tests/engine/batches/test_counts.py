@@ -233,6 +233,15 @@ def test_rate_and_time_left_follow_the_recent_past(client: Client, clock: Clock)
     assert (client.batch(batch_id).rate, client.batch(batch_id).seconds_left) == (0.1, 40)
 
 
+def test_batch_that_is_stopping_has_no_time_left(client: Client, clock: Clock) -> None:
+    batch_id, _ = fill(client, 4)
+    clock.advance(10)
+    finish(client, "completed")
+    client.job_claim(kind="k")
+    batch = client.batch_cancel(batch_id)
+    assert (batch.stopping, batch.rate > 0, batch.seconds_left) == (1, True, None)
+
+
 @pytest.mark.parametrize("seconds_per_job", [2, 120])
 def test_rate_counts_from_when_the_work_began(client: Client, clock: Clock, seconds_per_job: int) -> None:
     batch_id, _ = fill(client, 10)
