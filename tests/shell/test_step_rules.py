@@ -226,3 +226,14 @@ def test_unknown_syntax_is_refused_only_if_it_could_hide_a_failure() -> None:
     command = r"echo `false; echo \`echo a\``"
     check_pipes(command, "--exec")
     assert run(command)[:2] == (0, b"a\n")
+
+
+def test_status_can_be_read_inside_arithmetic() -> None:
+    assert run(f"{FUNCTIONS}n=$((1 + $(dump >&2; echo $?))); echo $n $(($(false; echo $?) + 1))")[:2] == (0, b"4 2\n")
+
+
+@pytest.mark.parametrize("shell", BASHES, indirect=True)
+def test_status_can_be_read_in_the_head_of_an_arithmetic_loop() -> None:
+    command = "for ((n = 0; n < $(false; echo $?); n++)); do echo $n; done"
+    check_pipes(command, "--exec")
+    assert run(command)[:2] == (0, b"0\n")
