@@ -16,8 +16,9 @@ _MARKUP = rf"""
     """
 # A tag without attributes must be a known one, because <hunter2> may be the password.
 _OPENING_TAG = r"""
-    < (?: [abiupq] | br | code | d[dt] | div | em | font | h[1-6] | kbd | li | mark | pre | samp | span
-        | strong | t[dht] | [\w:-]++ (?= [ ] ) ) (?: [ /] [^<>\r\n]*+ )? >
+    < (?: [abiupqs] | big | blockquote | br | center | code | d[dt] | div | em | font | h[1-6] | ins | kbd | label | li
+        | mark | [ou]l | pre | samp | small | span | strong | su[bp] | t[dhrt] | var
+        | [\w:-]++ (?= [ ] ) ) (?: [ /] [^<>\r\n]*+ )? >
     """
 _SEPARATOR = r"[-\u2013\u2014=>→:|]++ (?= [ \t] ) | \|"
 _COLON = rf"(?: {_MARKUP} )*+ [:\uff1a]"
@@ -25,10 +26,12 @@ _LABEL = rf"pass (?: word | wd | (?P<phrase> phrase ) ) {_COLON}"
 _ANOTHER_LABEL = rf"pass (?: word | wd | phrase ) {_COLON}"
 _MASKED = r"""["'] \*\*\* ["']"""  # as in the error of a failed step
 _END_OF_WORD = rf"""</[\w:-]++> | <br\b | ["'] [,;] ["'] | {_ANOTHER_LABEL}"""
+# Symbols alone may be a bullet or the password, so they are masked together with the word after them.
+_WORD = rf"(?: [^\w\s]++ [ \t]++ )*+ (?: (?! {_END_OF_WORD} ) \S )*+"
 # The secret is optional, so that a match consumes all that it has read.
 _LABELLED = rf"""(?ix)
     {_LABEL} (?: (?(phrase) | (?! {_MASKED} ) ) (?: {_MARKUP} | {_OPENING_TAG} | {_SEPARATOR} ) )*+
-    (?P<secret> (?(phrase) [^\r\n]*+ | (?! {_MASKED} | (?<=["']) [,;] ) (?: (?! {_END_OF_WORD} ) \S )*+ ) )?
+    (?P<secret> (?(phrase) [^\r\n]*+ | (?! {_MASKED} | (?<=["']) [,;] ) {_WORD} ) )?
     """
 
 
