@@ -1,14 +1,17 @@
 """A stopping worker lets a step go past its saves and inner steps, for half the grace period."""
 
 import asyncio
+import contextvars
+import threading
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from shampoo_queue import App, current_job
-from shampoo_queue.worker import Job, Worker
+from shampoo_queue.worker import Job, Lost, Suspended, Worker
 from shampoo_queue.worker.resume import run as job_run
 from tests.support.servers import wait_until
 from tests.worker import charging
@@ -125,6 +128,29 @@ def test_run_waits_for_a_step_in_a_thread_after_it_has_been_given_back(
         hold.unlink()
         assert run.join().deferred == 1
     assert harness.job(job_id).steps == ["charge", "quote", "receipt"]
+
+
+def test_run_waits_only_half_the_grace_period_for_a_step_that_needs_its_handler(
+    harness: Harness, worker_clock: WorkerClock
+) -> None:
+    has_begun, is_fed = threading.Event(), threading.Event()
+
+    def upload(job: Job) -> None:
+        with suppress(Suspended, Lost):
+            job.step("upload", lambda: has_begun.set() or is_fed.wait())  # type: ignore[func-returns-value]
+
+    def handle(job: Job) -> None:
+        threading.Thread(target=contextvars.copy_context().run, args=[upload, job], daemon=True).start()
+        has_begun.wait()
+        try:
+            job.step("quote", worker.stop)
+        finally:
+            worker_clock.advance(GRACE_SECONDS / 2 + 1)
+
+    worker, job_id = make_worker(handle), harness.create()
+    assert harness.burst(worker).deferred == 1
+    is_fed.set()
+    assert (harness.job(job_id).attempts, harness.job(job_id).steps) == (0, ["quote"])
 
 
 def test_cancelled_job_begins_no_inner_step(harness: Harness) -> None:

@@ -16,6 +16,8 @@ def end_run(run: Run | None, error: BaseException | None) -> None:
     if run and _lets_steps_finish(run, error):
         run.end()
         run.wait_for_threads()
+    elif run and run.is_given_back:
+        run.wait_for_young_steps()
     _raise_ending(run, error)
 
 
@@ -26,12 +28,12 @@ async def aend_run(run: Run | None, error: BaseException | None) -> None:
         await run.async_calls.wait()
         if run.has_steps_in_threads:
             await asyncio.to_thread(run.wait_for_threads)
+    elif run and run.is_given_back and run.has_steps_in_threads:
+        await asyncio.to_thread(run.wait_for_young_steps)
     _raise_ending(run, error)
 
 
 def _lets_steps_finish(run: Run, error: BaseException | None) -> bool:
-    if run.is_given_back and not run.handle.is_lost():  # the grace period bounds the wait
-        return True
     return run.blocker is not None or (isinstance(error, Exception) and not isinstance(error, Lost))
 
 
