@@ -55,6 +55,13 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.hookimpl(wrapper=True, optionalhook=True)
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> Generator[None, int, int]:
+    """Give `make test` a process more than there are cores, because its short tests often wait for a thread."""
+    cores = yield
+    return cores + 1 if "not costly" in config.option.markexpr else cores
+
+
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Run contract tests on every backend, unless the test chooses its own."""
     chosen = any("engine" in mark.args[0] for mark in metafunc.definition.iter_markers("parametrize"))

@@ -99,6 +99,7 @@ def test_job_cannot_fill_a_full_redis_that_hides_its_memory(queue: Queue) -> Non
     queue.command("ACL", "SETUSER", "default", "+info")
 
 
+@pytest.mark.costly
 def test_job_that_has_begun_fills_its_batch_and_finishes(connected: App, queue: Queue) -> None:
     @connected.job
     def page(number: int) -> int:

@@ -248,6 +248,7 @@ def test_arbitrary_input_yields_safe_headers_or_bad_payload(
 
 
 @given(st.from_regex(r"https?://[a-z0-9.:@\[\]%/\\?#-]{0,40}", fullmatch=True))
+@pytest.mark.costly
 def test_accepted_uri_has_an_unambiguous_host(uri: str) -> None:
     try:
         delivery = parse(make_payload(uri=uri))

@@ -68,6 +68,7 @@ async def cancel_at_random(shampoo: AsyncShampoo, calls_per_task: int) -> None:
     [("embedded", 15), ("cluster", 15), ("sentinel", 15), pytest.param("redis7", 900, marks=pytest.mark.slow)],
     indirect=["engine"],
 )
+@pytest.mark.costly
 def test_random_cancellations_never_mix_up_replies(queue: Queue, calls_per_task: int) -> None:
     queue.principal("c", "", conductor=True)
     shampoo = AsyncShampoo.connect(queue.engine.url, profile=queue.profile)

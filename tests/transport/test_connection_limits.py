@@ -25,6 +25,7 @@ def run_burst(shampoo: Shampoo, admin: redis.Redis) -> None:
     assert all(call.result().job_id for call in calls)
 
 
+@pytest.mark.costly
 def test_connections_are_reused_under_load_and_closed_after_it(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     seconds = 0.0
     monkeypatch.setattr(sync_io, "now", lambda: seconds)

@@ -56,6 +56,7 @@ def test_worker_fires_while_all_slots_are_busy(queue: Queue, clock: Clock) -> No
     assert worker.run(queue.shampoo, "c").completed == 1
 
 
+@pytest.mark.costly
 def test_server_fires_without_a_worker(queue: Queue, clock: Clock) -> None:
     queue.principal("c", "", conductor=True).add_schedule("k", "* * * * *")
     queue.shampoo.registry.issue_token("c")

@@ -115,6 +115,7 @@ def test_step_goes_on_after_a_task_beside_it_has_given_the_job_back(harness: Har
 
 
 @each_pool
+@pytest.mark.costly
 def test_run_waits_for_a_step_in_a_thread_after_it_has_been_given_back(
     harness: Harness, tmp_path: Path, pool: str
 ) -> None:
@@ -130,6 +131,7 @@ def test_run_waits_for_a_step_in_a_thread_after_it_has_been_given_back(
     assert harness.job(job_id).steps == ["charge", "quote", "receipt"]
 
 
+@pytest.mark.costly
 def test_run_waits_only_half_the_grace_period_for_a_step_that_needs_its_handler(
     harness: Harness, worker_clock: WorkerClock
 ) -> None:

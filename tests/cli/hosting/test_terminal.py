@@ -46,6 +46,7 @@ def work(harness: Harness, setup: str, *options: str) -> AbstractContextManager[
     return run_in_terminal([*PROGRAM, "work", "tasks", "--as", "w", *options], env)
 
 
+@pytest.mark.costly
 def test_output_of_a_job_stays_on_the_screen(harness: Harness) -> None:
     harness.create()
     with work(harness, "logging.basicConfig(); worker.handles('k', attempts=1)(speak)", "--burst") as terminal:

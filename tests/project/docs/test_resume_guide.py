@@ -125,6 +125,7 @@ def test_retries_come_before_the_fallback(failures: int, draft: str) -> None:
 
 
 @pytest.mark.parametrize(("answered_on_day", "reminders"), [(0, 0), (2, 1), (4, 2)])
+@pytest.mark.costly
 def test_reminders_stop_with_the_answer(answered_on_day: int, reminders: int) -> None:
     app, sent = App(), list[str]()
     names: dict[str, Any] = {**globals(), "app": app, "send_reminder": sent.append}
@@ -140,6 +141,7 @@ def test_reminders_stop_with_the_answer(answered_on_day: int, reminders: int) ->
 
 
 @pytest.mark.parametrize(("old_limit", "payments"), [(50, [5, 70]), (100, [80, 5, 70])], ids=["kept", "edited"])
+@pytest.mark.costly
 def test_declined_refund_stays_unpaid_only_if_its_job_keeps_the_old_code(old_limit: int, payments: list[int]) -> None:
     app, paid, is_deployed = App(), list[int](), False
 
@@ -168,6 +170,7 @@ def test_declined_refund_stays_unpaid_only_if_its_job_keeps_the_old_code(old_lim
 
 
 @pytest.mark.parametrize(("rows", "status"), [(4, "completed"), (5, "failed")])
+@pytest.mark.costly
 def test_loop_with_a_cursor_shares_five_attempts_between_its_rows(rows: int, status: str) -> None:
     tried: set[int] = set()
 

@@ -161,6 +161,7 @@ def test_wait_that_ended_early_has_not_timed_out(boss: Client, ada: Browser, clo
     assert "Nothing was done" in text and "timed out" not in text
 
 
+@pytest.mark.costly
 def test_way_back_leads_to_the_same_page_of_the_inbox(boss: Client, ada: Browser, clock: Clock) -> None:
     for number in range(53):
         clock.advance(1)
