@@ -352,6 +352,8 @@ async def test_abandoned_long_poll_costs_no_attempt(server: RunningServer, queue
     async with AsyncShampoo.connect(server.url, token=conductor) as remote:
         gone, staying = (asyncio.create_task(remote.client().claim_wait()) for _ in range(2))
         await await_waiters(2)
+        # A call that is cancelled before its first reply cannot unregister, so wait until both are polling.
+        await asyncio.to_thread(wait_until, lambda: b"blocked_clients:2" in queue.command("INFO", "clients"), "polls")
         gone.cancel()
         await await_waiters(1)
         await remote.client().job_create(kind="k")
