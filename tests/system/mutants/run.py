@@ -51,7 +51,7 @@ def load_mutants() -> list[Mutant]:
 
 def copy_repository(target: Path) -> None:
     """Copy the files that the tests need."""
-    for folder in ("shampoo_queue", "lua", "scripts", "tests"):
+    for folder in ("shampoo_queue", "lua", "deploy", "scripts", "tests"):
         shutil.copytree(ROOT / folder, target / folder)
     shutil.copy(ROOT / "pyproject.toml", target)
 
